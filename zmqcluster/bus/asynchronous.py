@@ -31,7 +31,7 @@ from zmqcluster.bus.lifecycle.service_loop import stop_with_loop
 from zmqcluster.bus.lifecycle.signals import call_at_signal, forget_at_signal
 from zmqcluster.bus.message import Message, ServiceReply
 from zmqcluster.bus.portal import Portal, PortalCall, call_for_handle
-from zmqcluster.bus.publisher import BusPublisher, with_keyword_options
+from zmqcluster.bus.publisher import BusPublisher
 from zmqcluster.bus.services.proxy import new_proxy
 from zmqcluster.bus.services.requester import REQUESTER
 from zmqcluster.bus.services.servers import Server
@@ -42,7 +42,7 @@ from zmqcluster.bus.subscriptions.consumers import current_consumer
 from zmqcluster.bus.subscriptions.plan import OnLagged, SubscriptionOptions, SubscriptionPlan
 from zmqcluster.bus.subscriptions.subscribers import wait_for_subscribers
 from zmqcluster.bus.subscriptions.subscription import AsyncSubscription
-from zmqcluster.core import TaskWaiter
+from zmqcluster.core import TaskWaiter, skip_frame_of_publish
 from zmqcluster.errors import UsageError
 from zmqcluster.native.declared_errors import Raises
 from zmqcluster.program.lifespan import AsgiApplication, with_lifespan
@@ -163,15 +163,15 @@ class AsyncBus:
         require_await("bus.close()")
         return self._lifetime.until_closed(self._lifetime.begin_close(), may_raise=True)
 
+    @skip_frame_of_publish
     @inspect.markcoroutinefunction
-    @with_keyword_options
     def publish(
         self,
         topic: str,
         value: object,
         headers: Mapping[str, str] | None = None,
         retain: bool = False,
-        _: None = None,
+        *,
         wait: bool | None = None,
         timeout_s: float | None = None,
         queue: str | None = None,
@@ -184,7 +184,7 @@ class AsyncBus:
 
         See ``Bus.publish``.
         """
-        return self._publisher.prepare(topic, value, retain, headers, _, wait, timeout_s, queue)
+        return self._publisher.prepare(topic, value, retain, headers, wait, timeout_s, queue)
 
     def unretain(self, topic: str) -> Done:
         """Drop a retained value, so that later subscribers no longer receive it.

@@ -18,9 +18,9 @@ from zmqcluster.bus.lifecycle.own_node import BusOptions
 from zmqcluster.bus.lifecycle.signals import call_at_signal, exit_if_terminated, forget_at_signal
 from zmqcluster.bus.message import Message, ServiceReply
 from zmqcluster.bus.portal import Portal, PortalCall, call_for_handle
-from zmqcluster.bus.publisher import BusPublisher, with_keyword_options
+from zmqcluster.bus.publisher import BusPublisher
 from zmqcluster.bus.subscriptions.consumers import current_consumer
-from zmqcluster.core import ThreadWaiter
+from zmqcluster.core import ThreadWaiter, skip_frame_of_publish
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.native.declared_errors import Raises
 from zmqcluster.support.constants import ENQUEUE_KEEP_S, ENQUEUE_TIMEOUT_S, REPLAY_S, REQUEST_TIMEOUT_S
@@ -163,14 +163,14 @@ class Bus(GuardedBlock):
             if may_raise:
                 exit_if_terminated()
 
-    @with_keyword_options
+    @skip_frame_of_publish
     def publish(
         self,
         topic: str,
         value: object,
         headers: Mapping[str, str] | None = None,
         retain: bool = False,
-        _: None = None,
+        *,
         wait: bool | None = None,
         timeout_s: float | None = None,
         queue: str | None = None,
@@ -210,7 +210,7 @@ class Bus(GuardedBlock):
             UsageError: The retained values of this scope would exceed 50,000 topics or 16 MiB. With ``wait=True``: the
                 caller must not block, or is a handler that would wait for its own subscription. Nothing was sent.
         """
-        self._publisher.publish(topic, value, retain, headers, _, wait, timeout_s, queue)
+        self._publisher.publish(topic, value, retain, headers, wait, timeout_s, queue)
 
     def unretain(self, topic: str) -> None:
         """Drop a retained value, so that later subscribers no longer receive it.

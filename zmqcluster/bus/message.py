@@ -4,6 +4,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, Generic, Self, TypeVar
 
+from zmqcluster.core import with_quick_destructor
 from zmqcluster.support.frozen import frozen
 
 T = TypeVar("T")
@@ -76,6 +77,7 @@ _set_number = vars(Stamped)["number"].__set__
 _set_time_s = vars(Stamped)["time_s"].__set__
 
 
+@with_quick_destructor
 @dataclass(slots=True)
 class Message(Stamped, Generic[T]):
     """A message that a subscription yields or a handler receives. In ``Message[T]``, ``T`` is the type of the value.

@@ -10,14 +10,12 @@ which is additional room in the outbox, and cannot publish with ``wait=True``. B
 """
 
 import asyncio
-import inspect
 import logging
 import sys
 from collections.abc import Callable
 from functools import partial
 from math import inf
 from types import FrameType
-from typing import Any
 
 from zmqcluster.bus.awaits import AWAIT_CHECKS
 from zmqcluster.bus.checks import check_flag, checked_name, checked_timeout, checked_topic
@@ -60,13 +58,8 @@ class BusPublisher(BasePublisher):
         check_flag(retain, "retain")
         return checked_topic(topic)
 
-    def checked_wait(self, surplus: object, wait: object, timeout_s: object, queue: object) -> float:
-        """Check a call with ``wait=True``, ``timeout_s`` or ``queue``, and return its timeout.
-
-        ``surplus`` is the value of ``_``: see ``with_keyword_options``. Raises ConfigError and TypeError.
-        """
-        if surplus is not None:
-            raise TypeError("publish() takes at most 4 positional arguments: pass the other options by keyword")
+    def checked_wait(self, wait: object, timeout_s: object, queue: object) -> float:
+        """Check a call with ``wait=True``, ``timeout_s`` or ``queue``, and return its timeout. Raises ConfigError."""
         if wait is not None:
             check_flag(wait, "wait")
         if queue is not None:
@@ -226,20 +219,6 @@ def _publish_retained(attachment: BusAttachment, message: Delivery) -> None:
 def _report_dropped(attachment: BusAttachment, dropped: Unsent) -> None:
     attachment.endpoint.report_unsent(dropped)
     log.warning(DROPPED, attachment.scope, sum(dropped.values()))
-
-
-def with_keyword_options[F: Callable[..., Any]](publish: F) -> F:
-    """Give ``publish`` a signature without its parameter ``_``, in which the later parameters are keyword-only.
-
-    ``_`` stands in for ``*``, and the core refuses a value for it. CPython has no fast path for the call of a function
-    with keyword-only parameters, so a real ``*`` would add 5 % to the cost of every message.
-    """
-    signature = inspect.signature(publish)
-    parameters = list(signature.parameters.values())
-    place = list(signature.parameters).index("_")
-    options = [each.replace(kind=each.KEYWORD_ONLY) for each in parameters[place + 1 :]]
-    vars(publish)["__signature__"] = signature.replace(parameters=[*parameters[:place], *options])
-    return publish
 
 
 # --- a ``publish`` by a handler of logging

@@ -7,6 +7,7 @@ cdef extern from *:
     #define zc_slot_offset(slot) (((PyMemberDescrObject *)(slot))->d_member->offset)
     #define zc_slot_at(instance, offset) (*(PyObject **)((char *)(instance) + (offset)))
     #define zc_set_slot(instance, offset, value) Py_XSETREF(zc_slot_at(instance, offset), Py_NewRef(value))
+    #define zc_init_slot(instance, offset, value) (zc_slot_at(instance, offset) = Py_NewRef(value))
     static inline PyObject *zc_copy_slots(PyObject *original) {
         PyTypeObject *type = Py_TYPE(original);
         PyObject *copy = type->tp_alloc(type, 0);
@@ -14,11 +15,40 @@ cdef extern from *:
             zc_slot_at(copy, at) = Py_XNewRef(zc_slot_at(original, at));
         return copy;
     }
+    static void zc_free_slots(PyObject *instance) {
+        PyTypeObject *type = Py_TYPE(instance), *base = type;
+        while (base->tp_dealloc != zc_free_slots)       /* the destructor of a subclass has freed its own parts */
+            base = base->tp_base;
+        PyObject **slot = (PyObject **)(instance + 1), **end = (PyObject **)((char *)instance + base->tp_basicsize);
+        PyObject_GC_UnTrack(instance);
+        for (; slot < end; slot++)
+            Py_XDECREF(*slot);
+        type->tp_free(instance);
+        Py_DECREF(type);
+    }
+    #define zc_use_free_slots(cls) (((PyTypeObject *)(cls))->tp_dealloc = zc_free_slots)
     """
     Py_ssize_t zc_slot_offset(object slot) noexcept
     PyObject* zc_slot_at(object instance, Py_ssize_t offset) noexcept
     void zc_set_slot(object instance, Py_ssize_t offset, object value) noexcept
+    void zc_init_slot(object instance, Py_ssize_t offset, object value) noexcept     # the slot is empty
     object zc_copy_slots(object original)
+    void zc_use_free_slots(object cls) noexcept
+
+
+cdef int require_only_slots(cls) except -1:
+    slots = [slot for each in cls.__mro__ for slot in vars(each).get("__slots__", ())]
+    if (cls.__dictoffset__ or cls.__weakrefoffset__ or not slots
+            or cls.__basicsize__ != object.__basicsize__ + len(slots) * sizeof(PyObject*)):
+        raise TypeError(f"{cls.__name__} has more than slots")
+    return 0
+
+
+def with_quick_destructor(cls):
+    """Decorate a class that has only slots, and no ``__del__``. The general destructor searches for each slot."""
+    require_only_slots(cls)
+    zc_use_free_slots(cls)
+    return cls
 
 
 cdef Py_ssize_t offset_of_slot(cls, str name) except -1:
@@ -43,10 +73,7 @@ cdef class SlotTemplate:
 
     def __cinit__(self, original, str name not None):
         cls = type(original)
-        slots = [slot for each in cls.__mro__ for slot in vars(each).get("__slots__", ())]
-        if (cls.__dictoffset__ or cls.__weakrefoffset__
-                or cls.__basicsize__ != object.__basicsize__ + len(slots) * sizeof(PyObject*)):
-            raise TypeError(f"{cls.__name__} has more than slots")
+        require_only_slots(cls)
         self.original = original
         self.last = zc_copy_slots(original)
         self.offset = offset_of_slot(cls, name)

@@ -52,6 +52,7 @@ REMOTE_CALLS_MAX = 10_000  # concurrent remote calls; each is a process of about
 # --- connections to peers
 FRAME_BYTES_FLUSH = 64 * 1024  # a batch of this length is sent at once, a shorter one at the end of the turn
 FRAME_BYTES_FIRST = 2 * 1024  # the same for a peer that has acknowledged all
+EARLY_FRAME_BYTES = 16 * 1024  # the same for the beginning of a task's burst of messages
 PAYLOADS_BYTES_FLUSH = 512 * 1024  # the same for payloads (half over tcp), because each frame wakes four threads
 PAYLOAD_BYTES = 4 * 1024  # an envelope of this size counts as a payload; a frame of those is quick to handle
 LONG_ENVELOPE_BYTES = 128 * 1024  # a longer envelope is sent in parts, between the envelopes of other senders

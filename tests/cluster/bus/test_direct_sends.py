@@ -91,6 +91,29 @@ def test_only_short_series_are_sent_directly(program):
     output(program(source))
 
 
+def test_beginning_of_a_burst_leaves_before_its_task_yields(start):
+    head = dedent(HEAD).format(direct_ipc=False, has_uvloop=True)
+    start(head + RECORDER.format(""))
+    source = """
+        async def sends_without_yield(bus, connection):
+            ran, before = [], connection.sent_bytes
+            asyncio.get_running_loop().call_soon(ran.append, True)
+            await bus.publish("feed", bytes(200))
+            return connection.sent_bytes > before and not ran
+        async def main():
+            async with zc.AsyncBus("d") as bus:
+                await bus.request("echo", 1, timeout_s=30)
+                (peer,) = await bus.subscribers("feed")
+                connection = bus._lifetime.current._scheduler.connection_to(peer)
+                for _ in range(100):
+                    await asyncio.sleep(0.01)
+                    if any([await sends_without_yield(bus, connection) for _ in range(150)]):
+                        return "early"
+        print(asyncio.run(main()))
+    """
+    assert output(start(source)) == "early"
+
+
 def test_async_bus_on_another_loop_sends_directly(program):
     program(RECORDER.format(""))
     source = """
@@ -262,7 +285,7 @@ def test_direct_messages_keep_to_their_window(program):
 
 @pytest.mark.always
 def test_no_interpreted_code_runs_in_a_direct_send(program):
-    """If this fails, exclude the new case in an ``is_plain_*`` of direct_sends.pxi, or postpone the call."""
+    """If this fails, exclude the new case in a ``has_compiled_*`` of native/bus, or postpone the call."""
     server = """
         probe.watch()
         bus.serve("echo", lambda value: value)

@@ -308,7 +308,8 @@ cdef int route_booking(Routes routes, Booking booking, double now_s) except -1:
     cdef Publisher publisher = routes.scheduler.publisher
     if routes.addressing.has_unassigned:        # earlier messages must not follow this one
         routes.addressing.assign_first_broadcasts()
-    cdef Route route = fresh_route(routes, message.topic)
+    cdef Route route = route_for(routes, message)
+    cdef bint is_heard_here = len(route.receivers) > 0, goes_further = has_further_receivers(route)
     cdef size_t envelope_bytes = PyBytes_GET_SIZE(head_of(routes.scope, route)) + message.size_bytes + OVERHEAD_BYTES
     if envelope_bytes > MESSAGE_BYTES_MAX:
         cancel_booking(booking)
@@ -320,18 +321,14 @@ cdef int route_booking(Routes routes, Booking booking, double now_s) except -1:
     if publisher is not None:
         publisher.published_s = now_s
         send_booked(publisher, routes, route, booking)
-        note_published(publisher, routes, route, message.size_bytes, len(route.receivers) > 0)
+        note_published(publisher, routes, route, message.size_bytes, is_heard_here)
     else:
         stamp_message(routes.histories, message, now_s)
         record_message(routes.histories, routes.history, message, 0)
-    if route.latest_links:
-        send_to_latest_links(routes, route, message)
     if route.queues:
         assign_booked(routes, route, booking)
-    if route.sinks:
-        deliver_to_sinks(route, message)
-    if route.receivers:
-        deliver_to_mailboxes(routes, route, message)
+    if goes_further:
+        serve_further_receivers(routes, route, message, is_heard_here)
     if booking.gate.version != booking.gate.table.version:
         chosen = [chosen_at(booking, index) for index in range(len(booking.gate.groups))]
         booking.gate.table.on_stale_booking(message, booking.gate, chosen, route.queues)
@@ -388,8 +385,9 @@ cdef int assign_booked(Routes routes, Route route, Booking booking) except -1:
 cdef inline BaseWindow chosen_in(Booking booking, str queue):
     cdef Py_ssize_t index
     for index in range(len(booking.gate.groups)):
-        if chosen_at(booking, index).queue == queue:
-            return chosen_at(booking, index)
+        window = chosen_at(booking, index)
+        if window.queue == queue:
+            return window
     return None
 
 

@@ -390,6 +390,7 @@ cdef inline object take_oldest(BaseBacklog backlog, object wake):
                 end_busy_time(backlog)
             return None
         backlog.arrivals_count = 0
+        prefetch_oldest(&backlog.items)
         item = pop_oldest(backlog)
         if backlog.items.used == 0 and backlog.holds and backlog.observer is not None:
             backlog.read_s = clock_s(backlog.observer.budget.scheduler)

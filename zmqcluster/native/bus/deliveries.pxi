@@ -4,6 +4,12 @@
 
 from posix.time cimport CLOCK_REALTIME
 
+cdef extern from *:
+    void prefetch "__builtin_prefetch"(const void* address) noexcept
+
+cdef enum:
+    PREFETCHED_ENTRIES = 4
+
 
 @cython.final
 @cython.no_gc
@@ -72,6 +78,16 @@ cdef inline size_t payload_bytes(object payload) noexcept:
 
 cdef inline bint is_gap(Delivery delivery) noexcept:
     return delivery.size_bytes == 0
+
+
+cdef inline void prefetch_oldest(Ring* ring) noexcept:
+    """Before a pop: the oldest messages of a long ring have left the processor's caches."""
+    cdef PyObject* entry
+    if ring.used > 2 * PREFETCHED_ENTRIES:
+        prefetch(ring_at(ring, 2 * PREFETCHED_ENTRIES))
+        entry = ring_at(ring, PREFETCHED_ENTRIES)
+        if Py_TYPE(entry) == <PyTypeObject*>Delivery:
+            prefetch(<PyObject*>(<Delivery>entry).payload)
 
 
 cdef inline uint64_t wall_clock_ns() noexcept:

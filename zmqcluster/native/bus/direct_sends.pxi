@@ -1,6 +1,6 @@
 # Direct sends: while the host thread's loop is idle, a caller sends its message, request or reply in its own thread.
 #
-#    publish, request, a reply ──the loop is idle, and the case is plain──> the loop's own functions, in this thread
+#    publish, request, a reply ──the loop is idle, and the path is compiled──> the loop's own functions, in this thread
 #                              └──otherwise──> the outbox
 #
 # This saves the wake of the loop, which would moreover wait for the GIL for as long as the caller computes.
@@ -8,8 +8,8 @@
 # Invariant: a direct send does what the loop would do if it ran the outbox at this moment. An idle loop has no callback
 # queued or running, so a direct send overtakes no earlier work, whichever thread has asked for that.
 # Rule: a direct send runs no interpreted code, and keeps the GIL. So neither a callback of the loop nor a signal
-# handler can see it half done. A case is *plain* if its path is compiled: the functions ``is_plain_*`` decide that in
-# advance. A call that turns out to be necessary on the way is *postponed*: the loop makes it before its next callback.
+# handler can see it half done. The functions ``has_compiled_*`` decide in advance whether a path is compiled. A call
+# that turns out to be necessary on the way is *postponed*: the loop makes it before its next callback.
 # tests/cluster/bus/test_direct_sends.py fails if a change of these paths breaks the rule.
 
 cdef extern from "Python.h":
@@ -111,15 +111,11 @@ cdef int forget_direct_sends() except -1:
 
 # --- what all three kinds need
 
-cdef inline bint is_plain_outbox(BaseOutbox outbox) except -1:
-    """Whether the loop would run a new item at once, and nothing before it."""
-    return outbox.items.used == 0 and outbox.refusal is None and not outbox.is_retired and not outbox.unfinished
-
-
-cdef bint is_plain_connection(PeerConnection connection) except -1:
-    if connection is None or not may_send(connection) or connection.writing or has_unsent(connection):
+cdef bint takes_direct_send(PeerConnection connection) except -1:
+    """Whether a short envelope would leave at once, through compiled code."""
+    if connection is None or not is_flowing(connection) or not may_send(connection):
         return False
-    return connection.frame_sender.is_compiled
+    return connection.out.used <= HEADER_BYTES and connection.frame_sender.is_compiled
 
 
 # --- messages
@@ -152,10 +148,10 @@ cdef bint publish_directly(BaseOutbox outbox, Delivery message, bint must_book, 
         return False
     try:
         now_s = clock_s(scheduler)
-        if now_s < histories.next_check_s and is_plain_outbox(outbox) and is_plain_message(outbox.routes, message):
+        if now_s < histories.next_check_s and is_drained(outbox) and has_compiled_route(outbox.routes, message):
             if not must_book:
                 is_sent = route_at_once(outbox, message, now_s, False)
-            elif is_plain_gate(gate_of(outbox, message, queue)):
+            elif is_unlocked(gate_of(outbox, message, queue)):
                 is_sent = route_booked_at_once(outbox, message, queue, now_s)
     finally:
         end_direct_send(scheduler, is_sent)
@@ -163,40 +159,7 @@ cdef bint publish_directly(BaseOutbox outbox, Delivery message, bint must_book, 
     return is_sent
 
 
-cdef bint is_plain_message(Routes routes, Delivery message) except -1:
-    """Whether it is short, and its route is fresh and leads only to other nodes that keep up."""
-    cdef Publisher publisher = routes.scheduler.publisher
-    cdef Route route = routes.cache.get(message.topic)
-    if route is None or publisher is None or publisher.is_reviewing or routes.addressing.has_unassigned:
-        return False
-    if not is_fresh(routes, route) or route.receivers or route.sinks or route.latest_links:
-        return False
-    cdef size_t copies_count = 1 + (len(route.queues) if route.queues else 0)
-    cdef size_t size_bytes = copies_count * (message.size_bytes + ENVELOPE_BYTES_MAX)
-    if type(message.payload) is not bytes or size_bytes > DIRECT_BYTES_MAX:
-        return False
-    for link in route.links:
-        if not is_plain_link(<BroadcastLink>link):
-            return False
-    if route.queues:
-        for members in route.queues.values():
-            for member in <list>members:
-                if not is_plain_member(routes.addressing, <BaseMember>member):
-                    return False
-    return True
-
-
-cdef inline bint is_plain_link(BroadcastLink link) except -1:
-    return link is not None and is_plain_connection(link.connection) and not may_be_full(link)
-
-
-cdef inline bint is_plain_member(BaseAddressing addressing, BaseMember member) except -1:
-    """``link_of`` must not free the link of an earlier session, which could run a finalizer."""
-    link = addressing.links.get(member.node)
-    return is_plain_link(<BroadcastLink>link) and (member.link is None or member.link is link)
-
-
-cdef inline bint is_plain_gate(Gate gate) noexcept:
+cdef inline bint is_unlocked(Gate gate) noexcept:
     """A wait for its lock would give up the GIL."""
     return gate is not None and gate.table.lock.owner == NULL
 
@@ -210,7 +173,7 @@ cdef bint request_directly(RequestRoute route, PendingRequest request) except -1
     cdef bint is_sent = False
     try:
         balancer = route.balancers.get(request.name)
-        if is_plain_outbox(route.outbox) and is_plain_request(request) and is_plain_service(<Balancer>balancer):
+        if is_drained(route.outbox) and has_compiled_start(request) and has_compiled_choice(<Balancer>balancer):
             request.start(<Balancer>balancer)
             is_sent = True
     finally:
@@ -218,7 +181,7 @@ cdef bint request_directly(RequestRoute route, PendingRequest request) except -1
     return is_sent
 
 
-cdef bint is_plain_request(PendingRequest request) except -1:
+cdef bint has_compiled_start(PendingRequest request) except -1:
     """Whether it is short, is not traced, and has time left."""
     if request.span is not None or tracer is not None:
         return False
@@ -238,7 +201,7 @@ cdef bint is_plain_request(PendingRequest request) except -1:
     return size_bytes <= DIRECT_BYTES_MAX
 
 
-cdef bint is_plain_service(Balancer balancer) except -1:
+cdef bint has_compiled_choice(Balancer balancer) except -1:
     """Whether it has one instance, on another node that keeps up. Among several, the loop has to await a probe."""
     if balancer is None or not balancer.has_current_instances() or len(balancer.instances) != 1:
         return False
@@ -249,7 +212,7 @@ cdef bint is_plain_service(Balancer balancer) except -1:
         return False                    # ``connection_for`` would free it, which could run a finalizer
     cdef Pid pid = (<InstanceLoad>balancer.instances[0]).pid
     cdef PeerConnection connection = scheduler.connections.get(pid.node)
-    return is_plain_connection(connection) and connection.pressures is None and not connection.is_other_incarnation(pid)
+    return takes_direct_send(connection) and connection.pressures is None and not connection.is_other_incarnation(pid)
 
 
 # --- replies
@@ -262,7 +225,7 @@ def reply_directly(Call call not None, outcome):
         return False
     cdef bint is_sent = False
     try:
-        if is_plain_call_to_answer(call) and (call.stream is None or call.stream.has_short_rest()):
+        if has_compiled_reply(call) and (call.stream is None or call.stream.has_short_rest()):
             call.reply_with(outcome)
             is_sent = True
     finally:
@@ -270,11 +233,11 @@ def reply_directly(Call call not None, outcome):
     return is_sent
 
 
-cdef inline bint is_plain_call_to_answer(Call call) except -1:
+cdef inline bint has_compiled_reply(Call call) except -1:
     """Whether it has come from another node, and its instance is neither stopping nor gone."""
     if not call.incoming or call.state != OPEN or call.callee is None or call.callee.exiting:
         return False
-    return not call.callee.flags & HAS_STOPPER and is_plain_connection(call.connection)
+    return not call.callee.flags & HAS_STOPPER and takes_direct_send(call.connection)
 
 
 # === the activity of the loop

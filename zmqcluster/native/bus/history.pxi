@@ -23,13 +23,9 @@ cdef enum:
     EVICTED_TOPICS_MAX = 16_384         # then the older half is forgotten
     RESERVE_DIVISOR = 8                 # the reserve has an eighth of the bound, in addition to it
     SMALL_DIVISOR = 4                   # a small message has less than a quarter of the typical size
-    PREFETCHED_ENTRIES = 4              # the oldest have left the processor's caches long before their eviction
 
 cdef double SLEEP_CHECK_S = 0.05        # a host takes longer than this to suspend and resume
 cdef double SLEEP_S_MIN = 0.5           # less may be an error of the measurement
-
-cdef extern from *:
-    void prefetch "__builtin_prefetch"(const void* address) noexcept
 
 
 @cython.final
@@ -238,9 +234,7 @@ cdef inline int evict_oldest(History history) except -1:
             add_to_reserve(history, oldest, is_small)
         else:
             note_evicted(history, oldest)
-        if history.entries.used > 2 * PREFETCHED_ENTRIES:
-            prefetch(ring_at(&history.entries, 2 * PREFETCHED_ENTRIES))
-            prefetch(<PyObject*>(<Delivery>ring_at(&history.entries, PREFETCHED_ENTRIES)).payload)
+        prefetch_oldest(&history.entries)
     return 0
 
 

@@ -15,6 +15,10 @@ from copy import copy as shallow_copy
 cdef enum:
     GAP_TOPICS_MAX = 1_000              # the dropped messages to further topics are counted under None
     WAKER_YIELDS_MAX = 16
+    EARLY_FRAME_CALLS = 16              # a task looks for an early frame after so many messages
+    EARLY_FRAMES_MAX = 3                # of one burst. A flood gets long frames, because each frame wakes three threads
+
+cdef uint64_t EARLY_FRAME_BYTES = constants.EARLY_FRAME_BYTES
 
 cdef enum Pushed:
     REFUSED_BY_OUTBOX = 0
@@ -90,6 +94,7 @@ cdef class BaseOutbox:
     cdef object context                 # for ``route_at_once``
     cdef bint is_in_context
     cdef readonly Turns turns           # of the tasks that publish
+    cdef int early_frames_count         # since those tasks have last paused
 
     def __init__(self, uint32_t count_max, size_t bytes_max, uint32_t reserve_count_max, size_t reserve_bytes_max):
         self.lock = ReentrantLock()
@@ -344,6 +349,11 @@ cdef inline bint is_usable(BaseOutbox outbox) except -1:
     return (outbox.has_own_thread and outbox.is_scheduled) or outbox.is_loop_running()
 
 
+cdef inline bint is_drained(BaseOutbox outbox) except -1:
+    """Whether the loop would run a new item at once, and nothing before it."""
+    return outbox.items.used == 0 and outbox.refusal is None and not outbox.is_retired and not outbox.unfinished
+
+
 cdef inline bint is_clear_for_task(BaseOutbox outbox) noexcept:
     """On the loop, or in a direct send.
 
@@ -379,6 +389,27 @@ cdef int publish_and_send(Routes routes, Delivery message, double now_s) except 
     finally:
         if has_deferred:
             send_without_turn(routes.scheduler)
+
+
+cdef int send_early_frames(BaseOutbox outbox) except -1:
+    """After ``route_at_once`` in a task: send the beginning of a burst, so that its readers work during the rest."""
+    if outbox.early_frames_count == EARLY_FRAMES_MAX or not has_frame_of(outbox.scheduler, EARLY_FRAME_BYTES):
+        return 0
+    outbox.early_frames_count += 1
+    PyContext_Enter(outbox.context)
+    outbox.is_in_context = True
+    try:
+        return flush_connections(outbox.scheduler)
+    finally:
+        outbox.is_in_context = False
+        PyContext_Exit(outbox.context)
+
+
+cdef inline bint has_frame_of(Scheduler scheduler, size_t size_bytes) except -1:
+    for connection in scheduler.dirty:
+        if (<PeerConnection>connection).out.used >= size_bytes:
+            return True
+    return False
 
 
 cdef bint ignore_link_busy() except -1:
@@ -460,6 +491,7 @@ cdef bint flush_and_send(BaseOutbox outbox) except -1:
 
 cdef inline object first_item(BaseOutbox outbox):
     outbox.lock.acquire()
+    prefetch_oldest(&outbox.items)
     item = <object>ring_at(&outbox.items, 0) if outbox.items.used else None
     outbox.lock.release()
     return item

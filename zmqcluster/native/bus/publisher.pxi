@@ -2,6 +2,9 @@
 #
 # bus/publisher.py takes over if the Bus is not open, if its outbox is full, if the value is retained, or if the
 # caller has to wait for a subscription.
+#
+# ``Bus.publish`` is an ordinary function, for ``help``, ``inspect`` and mocks. But its frame and its many arguments
+# cost as much as encoding a message, so ``skip_frame_of_publish`` lets the usual calls enter the core directly.
 
 cdef enum:
     VALID_TOPICS_MAX = 4096             # then the cache is emptied
@@ -29,44 +32,53 @@ cdef class BasePublisher:
         self.await_checks = await_checks
         self.last_outbox = [None]
 
-    def publish(self, topic, value, retain, headers, surplus, wait, timeout_s, queue, /):
+    def publish(self, topic, value, retain, headers, wait, timeout_s, queue, /):
         """The body of ``Bus.publish``."""
         refuse_await(self.await_checks, "bus.publish(topic, value)")
-        if not is_plain_call(surplus, wait, timeout_s, queue):
-            timeout_s = checked_wait(self, surplus, wait, timeout_s, queue)
-            publish_waiting(self, topic, value, retain, headers, timeout_s, queue)
-            return
-        if headers is None and tracer is None:
-            submit_message(self, encode_message(self, topic, value, retain, None), wait is None)
-            return
-        message, span = encode_with_headers(self, topic, value, retain, headers)
-        try:
-            submit_message(self, message, wait is None)
-        except BaseException as error:
-            end_span(span, error)
-            raise
-        end_span(span, None)
+        publish_blocking(self, topic, value, retain, headers, wait, timeout_s, queue)
 
-    def prepare(self, topic, value, retain, headers, surplus, wait, timeout_s, queue, /):
+    def prepare(self, topic, value, retain, headers, wait, timeout_s, queue, /):
         """The body of ``AsyncBus.publish``: take the value as it is now, and return the coroutine that publishes it."""
-        cdef Delivery message
         require_await(self.await_checks, "bus.publish(topic, value)")
-        if not is_plain_call(surplus, wait, timeout_s, queue):
-            timeout_s = checked_wait(self, surplus, wait, timeout_s, queue)
-            return prepare_waiting(self, topic, value, retain, headers, timeout_s, queue)
-        if headers is None and tracer is None:
-            message = encode_message(self, topic, value, retain, None)
-            message.can_wait = wait is None
-        else:
-            message, span = encode_with_headers(self, topic, value, retain, headers)
-            message.can_wait = wait is None
-            if span is not None:
-                return quick_coroutine("AsyncBus.publish", publish_in_span, self, (message, span))
-        return quick_coroutine("AsyncBus.publish", publish_prepared, self, message)
+        return prepare_publish(self, topic, value, retain, headers, wait, timeout_s, queue)
 
 
-cdef inline bint is_plain_call(object surplus, object wait, object timeout_s, object queue) noexcept:
-    return (wait is None or wait is False) and timeout_s is None and surplus is None and queue is None
+cdef inline int publish_blocking(BasePublisher publisher, object topic, object value, object retain, object headers,
+                                 object wait, object timeout_s, object queue) except -1:
+    if not is_plain_call(wait, timeout_s, queue):
+        timeout_s = checked_wait(publisher, wait, timeout_s, queue)
+        return publish_waiting(publisher, topic, value, retain, headers, timeout_s, queue)
+    if headers is None and tracer is None:
+        return submit_message(publisher, encode_message(publisher, topic, value, retain, None), wait is None)
+    message, span = encode_with_headers(publisher, topic, value, retain, headers)
+    try:
+        submit_message(publisher, message, wait is None)
+    except BaseException as error:
+        end_span(span, error)
+        raise
+    end_span(span, None)
+    return 0
+
+
+cdef inline object prepare_publish(BasePublisher publisher, object topic, object value, object retain, object headers,
+                                   object wait, object timeout_s, object queue):
+    cdef Delivery message
+    if not is_plain_call(wait, timeout_s, queue):
+        timeout_s = checked_wait(publisher, wait, timeout_s, queue)
+        return prepare_waiting(publisher, topic, value, retain, headers, timeout_s, queue)
+    if headers is None and tracer is None:
+        message = encode_message(publisher, topic, value, retain, None)
+        message.can_wait = wait is None
+    else:
+        message, span = encode_with_headers(publisher, topic, value, retain, headers)
+        message.can_wait = wait is None
+        if span is not None:
+            return quick_coroutine("AsyncBus.publish", publish_in_span, publisher, (message, span))
+    return quick_coroutine("AsyncBus.publish", publish_prepared, publisher, message)
+
+
+cdef inline bint is_plain_call(object wait, object timeout_s, object queue) noexcept:
+    return (wait is None or wait is False) and timeout_s is None and queue is None
 
 
 cdef inline int submit_message(BasePublisher publisher, Delivery message, bint can_wait) except -1:
@@ -153,7 +165,11 @@ cdef object publish_prepared(QuickCoroutine call):
             return await_slow_path(call)
     elif not route_at_once(outbox, message, now_s, is_last):
         return await_slow_path(call)
+    elif outbox.turns.calls_count % EARLY_FRAME_CALLS == 0:
+        send_early_frames(outbox)
     if is_last:
+        if outbox.turns.calls_count < TASK_TURN_CALLS_MAX:      # the task has paused
+            outbox.early_frames_count = 0
         call.argument = outbox.turns
         call.next_step = begin_next_turn
     return None
@@ -174,15 +190,15 @@ cdef object begin_next_turn(QuickCoroutine call):
 
 # --- with ``wait=True``
 
-cdef inline object checked_wait(BasePublisher publisher, object surplus, object wait, object timeout_s, object queue):
+cdef inline object checked_wait(BasePublisher publisher, object wait, object timeout_s, object queue):
     """Return the timeout, which is infinite for None. Raises ConfigError."""
     if queue is not None and type(queue) is not str:
-        return publisher.checked_wait(surplus, wait, timeout_s, queue)
-    if surplus is None and wait is True and timeout_s is None:
+        return publisher.checked_wait(wait, timeout_s, queue)
+    if wait is True and timeout_s is None:
         return FOREVER
-    if surplus is None and wait is True and type(timeout_s) in (float, int) and 0 <= timeout_s < SLEEP_S_MAX:
+    if wait is True and type(timeout_s) in (float, int) and 0 <= timeout_s < SLEEP_S_MAX:
         return timeout_s
-    return publisher.checked_wait(surplus, wait, timeout_s, queue)
+    return publisher.checked_wait(wait, timeout_s, queue)
 
 
 cdef int publish_waiting(BasePublisher publisher, object topic, object value, object retain, object headers,
@@ -251,6 +267,71 @@ cdef inline bint offer_waiting_message(BaseOutbox outbox, Delivery message, obje
     if is_other_thread(outbox.scheduler):
         return offer_booked(outbox, message, queue)
     return route_booked_at_once(outbox, message, queue, now_s)
+
+
+# --- calls without a frame
+
+cdef extern from *:
+    """
+    #define zc_set_vectorcall(function, call) \\
+        PyFunction_SetVectorcall((PyFunctionObject *)(function), (vectorcallfunc)(call))
+    """
+    void zc_set_vectorcall(object function, void* call) noexcept
+    void* PyVectorcall_Function(object function) noexcept
+    Py_ssize_t PyVectorcall_NARGS(size_t count) noexcept
+    PyFrameObject* PyEval_GetFrame() noexcept
+
+ctypedef object (*Vectorcall)(object, PyObject**, size_t, PyObject*)
+
+cdef Vectorcall call_with_frame = NULL  # how Python calls any of its functions
+cdef object WAIT_KEYWORD = sys.intern("wait")
+
+
+def skip_frame_of_publish(method):
+    """Decorate ``publish`` of Bus or AsyncBus, whose body must only call ``publish`` or ``prepare`` of its publisher.
+
+    Every call but ``publish(topic, value)``, with or without ``wait=``, still runs that body. So does a call whose
+    ``await`` is in doubt.
+    """
+    global call_with_frame
+    if not PyFunction_Check(method):
+        raise TypeError(f"{method!r} is no Python function")
+    if call_with_frame == NULL:
+        call_with_frame = <Vectorcall>PyVectorcall_Function(method)
+    zc_set_vectorcall(method, <void*>call_async_publish if inspect.iscoroutinefunction(method) else <void*>call_publish)
+    return method
+
+
+cdef object call_publish(object method, PyObject** arguments, size_t count, PyObject* keywords):
+    cdef BasePublisher publisher = publisher_of_usual_call(arguments, count, keywords)
+    if publisher is None or (running_loop() is not None and is_awaited_here(publisher.await_checks)):
+        return call_with_frame(method, arguments, count, keywords)
+    wait = None if keywords == NULL else <object>arguments[3]
+    publish_blocking(publisher, <object>arguments[1], <object>arguments[2], False, None, wait, None, None)
+
+
+cdef object call_async_publish(object method, PyObject** arguments, size_t count, PyObject* keywords):
+    cdef BasePublisher publisher = publisher_of_usual_call(arguments, count, keywords)
+    if publisher is None or not is_awaited_here(publisher.await_checks):
+        return call_with_frame(method, arguments, count, keywords)
+    wait = None if keywords == NULL else <object>arguments[3]
+    return prepare_publish(publisher, <object>arguments[1], <object>arguments[2], False, None, wait, None, None)
+
+
+cdef inline BasePublisher publisher_of_usual_call(PyObject** arguments, size_t count, PyObject* keywords):
+    if PyVectorcall_NARGS(count) != 3:
+        return None
+    if keywords != NULL and (PyTuple_GET_SIZE(<object>keywords) != 1
+                             or PyTuple_GET_ITEM(<object>keywords, 0) != <PyObject*>WAIT_KEYWORD):
+        return None
+    publisher = (<object>arguments[0])._publisher
+    return <BasePublisher>publisher if isinstance(publisher, BasePublisher) else None
+
+
+cdef inline bint is_awaited_here(BaseAwaitChecks checks) except -1:
+    """Whether the innermost frame is about to await the result of its call."""
+    cdef PyFrameObject* caller = PyEval_GetFrame()
+    return caller != NULL and awaits_result(checks, <object><PyObject*>caller)
 
 
 def allocate_slot(memory, size_bytes):

@@ -203,14 +203,14 @@ cdef inline object message_of(Reader reader, Delivery delivery):
     except DecodeError as error:
         return reader.block.on_rejected(delivery, error)
     message = PyType_GenericAlloc(<PyTypeObject*>reader.message_class, 0)   # its constructor would be interpreted
-    zc_set_slot(message, reader.topic_offset, delivery.topic)
-    zc_set_slot(message, reader.value_offset, value)
-    zc_set_slot(message, reader.publisher_offset, delivery.publisher)
-    zc_set_slot(message, reader.retained_offset, delivery.is_retained)
-    zc_set_slot(message, reader.number_offset, <object>delivery.number if delivery.number else None)
-    zc_set_slot(message, reader.time_offset, <object>(delivery.time_ns / 1e9) if delivery.number else None)
+    zc_init_slot(message, reader.topic_offset, delivery.topic)
+    zc_init_slot(message, reader.value_offset, value)
+    zc_init_slot(message, reader.publisher_offset, delivery.publisher)
+    zc_init_slot(message, reader.retained_offset, delivery.is_retained)
+    zc_init_slot(message, reader.number_offset, <object>delivery.number if delivery.number else None)
+    zc_init_slot(message, reader.time_offset, <object>(delivery.time_ns / 1e9) if delivery.number else None)
     if headers:
-        zc_set_slot(message, reader.headers_offset, headers)
+        zc_init_slot(message, reader.headers_offset, headers)
     return message
 
 

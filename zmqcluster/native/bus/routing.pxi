@@ -1,13 +1,52 @@
 # Takes a message of a Bus to all that get it, on the node's loop. Its Route has all that is known about its topic: see
 # scheduler/broadcasts.pxi.
 #
-#    numbered ──> links that want all ──> history ──> links that want the latest ──> queues ──> sinks ──> mailboxes
+#    numbered ──> links that want all ──> history ──> queues ──> further receivers: latest links, sinks, mailboxes
 #
 # Invariant: whatever may refuse a message does so before anybody has got it.
+# Rule: each branch that may run interpreted code depends on a predicate that ``has_compiled_route`` asks too. A new
+# kind of receiver belongs in ``has_further_receivers``, and a new state of a link in ``keeps_up``.
 
 cdef int publish_message(Routes routes, Delivery message, double now_s) except -1:
     """Raises FrameTooLarge or LinkBusy, and then nobody gets it."""
-    return publish_on_route(routes, fresh_route(routes, message.topic), message, now_s)
+    return publish_on_route(routes, route_for(routes, message), message, now_s)
+
+
+cdef inline Route route_for(Routes routes, Delivery message):
+    cdef Route route = route_of(routes, message.topic)
+    return route if routes.addressing is not None and is_fresh(routes, route) else fresh_route(routes, message.topic)
+
+
+cdef bint has_compiled_route(Routes routes, Delivery message) except -1:
+    """Whether a direct send may route a message: it is short, and goes only to other nodes, over idle links."""
+    cdef Route route = routes.cache.get(message.topic)
+    if route is None or not is_fresh(routes, route) or has_further_receivers(route):
+        return False
+    if routes.scheduler.publisher is None or has_waiting_broadcasts(routes.scheduler):
+        return False
+    cdef size_t copies_count = 1 + (len(route.queues) if route.queues else 0)
+    cdef size_t size_bytes = copies_count * (message.size_bytes + ENVELOPE_BYTES_MAX)
+    if type(message.payload) is not bytes or size_bytes > DIRECT_BYTES_MAX or routes.addressing.has_unassigned:
+        return False
+    for link in route.links:
+        if not is_idle_link(<BroadcastLink>link):
+            return False
+    if route.queues:
+        for members in route.queues.values():
+            for member in <list>members:
+                link = routes.addressing.links.get((<BaseMember>member).node)
+                if not is_idle_link(<BroadcastLink>link) or has_other_link(<BaseMember>member, link):
+                    return False
+    return True
+
+
+cdef inline bint is_idle_link(BroadcastLink link) except -1:
+    return link is not None and keeps_up(link) and takes_direct_send(link.connection)
+
+
+cdef inline bint has_other_link(BaseMember member, object link) noexcept:
+    """``link_of`` would free that link of an earlier session, which could run a finalizer."""
+    return member.link is not None and member.link is not link
 
 
 cdef int offer_on_route(Routes routes, Delivery message, object narrow) except -1:
@@ -33,7 +72,7 @@ cdef int offer_on_route(Routes routes, Delivery message, object narrow) except -
 
 cdef inline int publish_on_route(Routes routes, Route route, Delivery message, double now_s) except -1:
     cdef Publisher publisher = routes.scheduler.publisher
-    cdef bint is_heard_here = len(route.receivers) > 0
+    cdef bint is_heard_here = len(route.receivers) > 0, goes_further = has_further_receivers(route)
     if route.queues:
         check_room_of_queues(routes, route, message.can_wait)
     message.publisher = routes.scheduler.node
@@ -46,8 +85,17 @@ cdef inline int publish_on_route(Routes routes, Route route, Delivery message, d
     else:
         stamp_message(routes.histories, message, now_s)
         record_message(routes.histories, routes.history, message, 0)
-    if route.latest_links or route.queues:
-        send_addressed_copies(routes, route, message)
+    if route.queues:
+        assign_to_queues(routes, route, message)
+    return serve_further_receivers(routes, route, message, is_heard_here) if goes_further else 0
+
+
+cdef inline bint has_further_receivers(Route route) except -1:
+    return route.receivers or route.sinks or route.latest_links
+
+
+cdef int serve_further_receivers(Routes routes, Route route, Delivery message, bint is_heard_here) except -1:
+    send_to_latest_links(routes, route, message)
     if route.sinks:
         deliver_to_sinks(route, message)
     if is_heard_here:
@@ -55,12 +103,11 @@ cdef inline int publish_on_route(Routes routes, Route route, Delivery message, d
     return 0
 
 
-cdef int send_numbered(Publisher publisher, Routes routes, Route route, Delivery message,
-                       bint is_heard_here) except -1:
+cdef inline int send_numbered(Publisher publisher, Routes routes, Route route, Delivery message,
+                              bint is_heard_here) except -1:
     """Send a message to the nodes that want all of its topic, and add it to the history."""
     cdef bytes head = head_of(routes.scope, route)
     cdef size_t envelope_bytes = PyBytes_GET_SIZE(head) + message.size_bytes + OVERHEAD_BYTES
-    cdef Content content
     if envelope_bytes > MESSAGE_BYTES_MAX:
         error = FrameTooLarge(envelope_bytes, MESSAGE_BYTES_MAX)
         if route.must_encode:
@@ -70,9 +117,23 @@ cdef int send_numbered(Publisher publisher, Routes routes, Route route, Delivery
     stamp_message(publisher.histories, message, publisher.published_s)
     if route.links:
         sent_head = head if message.can_wait else unpaced_heads_of(route).get(routes.scope, route, None)
-        content = content_of(sent_head, message)
-        send_to_links(publisher, route.links, routes.scope, route.key, &content, is_heard_here, message.can_wait)
+        send_to_all(publisher, routes, route, sent_head, message, is_heard_here)
     return record_message(publisher.histories, routes.history, message, PyBytes_GET_SIZE(head))
+
+
+cdef inline int send_to_all(Publisher publisher, Routes routes, Route route, bytes head, Delivery message,
+                            bint is_heard_here) except -1:
+    cdef tuple links = route.links
+    cdef Content content
+    cdef Py_ssize_t index
+    for index in range(PyTuple_GET_SIZE(links)):
+        if is_heard_here or not has_lane(<BroadcastLink>PyTuple_GET_ITEM(links, index), head, message):
+            content = content_of(head, message)
+            return send_to_links(publisher, links, routes.scope, route.key, &content, is_heard_here, message.can_wait)
+    for index in range(PyTuple_GET_SIZE(links)):
+        (<BroadcastLink>PyTuple_GET_ITEM(links, index)).totals.add_one(routes.scope)
+        write_in_lane(<BroadcastLink>PyTuple_GET_ITEM(links, index), head, message)
+    return 0
 
 
 cdef int send_addressed_copies(Routes routes, Route route, Delivery message) except -1:

@@ -116,7 +116,7 @@ cdef inline int count_in_budget(BaseBudget budget, Delivery delivery) except -1:
     return 0
 
 
-cdef int deliver_to_sinks(Route route, Delivery delivery) except -1:
+cdef inline int deliver_to_sinks(Route route, Delivery delivery) except -1:
     """A member of a queue reads only what is assigned to it."""
     for sink in route.sinks:
         if not (<Sink>sink).is_member:
@@ -131,7 +131,7 @@ cdef int deliver_to_latest(Route route, Delivery delivery) except -1:
     return 0
 
 
-cdef int deliver_to_address(Routes routes, object address, Delivery delivery) except -1:
+cdef inline int deliver_to_address(Routes routes, object address, Delivery delivery) except -1:
     """Deliver what is for one subscription: a member's share of its queue, or else a retained value."""
     cdef Sink sink = routes.addressed.get(address)
     if sink is None:

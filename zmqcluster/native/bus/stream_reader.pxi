@@ -371,7 +371,7 @@ cdef bint credit_directly(StreamInbox inbox) except -1:
         return False
     cdef bint is_sent = False
     try:
-        if is_plain_connection(inbox.call.connection):
+        if takes_direct_send(inbox.call.connection):
             inbox.send_credit()
             is_sent = True
     finally:

@@ -305,7 +305,7 @@ cdef class StreamWriter(Runnable):
             return False
         cdef bint is_sent = False
         try:
-            if self.has_short_rest() and is_plain_connection(self.connection):
+            if self.has_short_rest() and takes_direct_send(self.connection):
                 self.send_unsent()
                 is_sent = True
         finally:
@@ -488,7 +488,7 @@ cdef int receive_items(PeerConnection connection, Cursor* cursor) except -1:
             if size_bytes > <uint64_t>(cursor.end - cursor.at):
                 raise DecodeError(0, "an item of a stream is longer than its envelope")
             if cursor.at + size_bytes == cursor.end:
-                payloads.append(payload_to_keep(connection, cursor))
+                payloads.append(payload_to_keep(connection, cursor.at, cursor.end))
             else:
                 payloads.append(cursor.at[:size_bytes])
             cursor.at += size_bytes

@@ -94,8 +94,7 @@ cdef bint send_broadcast(PeerConnection connection, uint64_t sender, Content* co
 
 
 cdef inline int end_shared_broadcast(PeerConnection connection, uint64_t sender, Py_ssize_t mark) except -1:
-    """Nobody awaits an answer, so short ones cause no early frame: each frame wakes three threads."""
-    if is_full_of_broadcasts(connection) or connection.out.used - mark >= FRAME_BYTES_FIRST:
+    if ends_frame(connection, connection.out.used, connection.out.used - mark):
         return connection.end_envelope_of(sender, mark, None)
     store32(connection.out.bytes + mark, <uint32_t>(connection.out.used - mark - 4))
     connection.writing = 0
@@ -103,11 +102,16 @@ cdef inline int end_shared_broadcast(PeerConnection connection, uint64_t sender,
     return connection.mark_dirty()
 
 
-cdef inline bint is_full_of_broadcasts(PeerConnection connection) noexcept:
-    """Only within one host are the parts long enough for BROADCASTS_BYTES_FLUSH. Any other link may be slow."""
-    if connection.out.used < FRAME_BYTES_FLUSH:
+cdef inline bint ends_frame(PeerConnection connection, size_t frame_bytes, size_t broadcast_bytes) noexcept:
+    """Whether a broadcast may cause an early frame. Nobody awaits an answer, and each frame wakes three threads.
+
+    Only within one host are the parts long enough for BROADCASTS_BYTES_FLUSH. Any other link may be slow.
+    """
+    if broadcast_bytes >= FRAME_BYTES_FIRST:
+        return True
+    if frame_bytes < FRAME_BYTES_FLUSH:
         return False
-    return connection.out.used >= min(BROADCASTS_BYTES_FLUSH, connection.frame_sender.part_bytes_max // 4)
+    return frame_bytes >= min(BROADCASTS_BYTES_FLUSH, connection.frame_sender.part_bytes_max // 4)
 
 
 cdef inline uint64_t current_frame(PeerConnection connection) except? 0:

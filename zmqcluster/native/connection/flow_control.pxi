@@ -171,6 +171,12 @@ cdef inline bint may_send(PeerConnection connection) noexcept:
         and connection.sent_bytes - connection.acked_bytes < connection.window_bytes
 
 
+cdef inline bint is_flowing(PeerConnection connection) noexcept:
+    """Whether a new envelope would follow only those in ``out``."""
+    return connection.status == UP and not connection.writing and connection.sender_queues is None \
+        and connection.shared_bytes == 0
+
+
 cdef inline bint has_unsent(PeerConnection connection):
     return connection.out.used > HEADER_BYTES or connection.sender_queues is not None \
         or len(connection.shared_frames) > 0

@@ -119,7 +119,7 @@ cdef int receive_data(Scheduler scheduler, PeerConnection connection, const char
         else:
             receive_envelope(scheduler, connection, at + 4, length)
             connection.received_count += 1
-        at += 4 + length
+        at = receive_run(connection, at + 4 + length, end) if at[4] == BROADCAST else at + 4 + length
         if scheduler.ready.used and connection.received_count & 63 == 0 and not reads_ahead(scheduler):
             run_ready(scheduler)                    # fewer messages exist at a time, so fewer garbage collections run
         if connection.status != UP:
@@ -207,11 +207,16 @@ cdef inline int receive_envelope(Scheduler scheduler, PeerConnection connection,
 cdef int report_envelope(Scheduler scheduler, PeerConnection connection) except -1:
     try:
         raise_current_error()
-    except MailboxFull:
-        pass                                        # counted by make_room; a remote sender is not notified
-    except (DecodeError, TypeError, ValueError) as error:
-        scheduler.call_hook("on_undecodable", (connection.node, error))
     except Exception as error:
+        return report_envelope_error(scheduler, connection, error)
+
+
+cdef int report_envelope_error(Scheduler scheduler, PeerConnection connection, object error) except -1:
+    if isinstance(error, MailboxFull):              # counted by make_room; a remote sender is not notified
+        return 0
+    if isinstance(error, (DecodeError, TypeError, ValueError)):
+        scheduler.call_hook("on_undecodable", (connection.node, error))
+    else:
         scheduler.report_error("zmqcluster: an envelope failed", error)
     return 0
 

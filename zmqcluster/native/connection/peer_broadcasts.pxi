@@ -88,7 +88,7 @@ cdef class LatestTimes(ByScope):
 #
 # The work that each broadcast between nodes needs: encoding it once for all connections, and counting it.
 #
-#    Routes.broadcast ──> publish ──> BroadcastLink ══ connection ══> peer_broadcasts.pxi
+#    Routes.broadcast ──> publish ──> BroadcastLink ══ connection ══> receive_broadcast
 #
 #    BROADCAST | uptime | stamp | head | payload
 #
@@ -367,11 +367,15 @@ cdef inline Content content_of(bytes head, Delivery message) noexcept:
     else:
         content.long_payload = <PyObject*>message.payload
     if message.number:
-        content.stamp[0] = <char>STAMP
-        store64(content.stamp + 1, message.number)
-        store64(content.stamp + 9, message.time_ns)
+        write_stamp(content.stamp, message)
         content.stamp_bytes = STAMP_BYTES
     return content
+
+
+cdef inline void write_stamp(char* at, Delivery message) noexcept:
+    at[0] = <char>STAMP
+    store64(at + 1, message.number)
+    store64(at + 9, message.time_ns)
 
 
 cdef int send_to_links(Publisher publisher, tuple links, str scope, object key, Content* content,
@@ -401,6 +405,9 @@ cdef int send_to_links(Publisher publisher, tuple links, str scope, object key, 
 
 cdef bint send_unless_full(BroadcastLink link, str scope, object key, bytes head, Delivery message,
                            uint64_t sender) except -1:
+    if has_lane(link, head, message):
+        write_in_lane(link, head, message)
+        return True
     cdef Publisher publisher = link.connection.scheduler.publisher
     cdef Content content = content_of(head, message)
     cdef bint is_dropped = may_be_full(link) and link.may_drop() and link.drops(sender, scope, key)
@@ -413,6 +420,9 @@ cdef bint send_unless_full(BroadcastLink link, str scope, object key, bytes head
 
 cdef int send_protected(BroadcastLink link, bytes head, Delivery message, uint64_t sender) except -1:
     """Send what is counted in ``totals``, even if the link is full."""
+    if has_lane(link, head, message):
+        write_in_lane(link, head, message)
+        return 0
     cdef Publisher publisher = link.connection.scheduler.publisher
     cdef Content content = content_of(head, message)
     if link.gaps:                       # the report of each gap keeps its place
@@ -431,7 +441,38 @@ cdef inline bint send_to_link(BroadcastLink link, uint64_t sender, Content* cont
 
 cdef inline bint may_be_full(BroadcastLink link) except -1:
     """A quick test that never misses a full link."""
-    return len(link.gaps) > 0 or broadcast_memory_bytes(link.connection) > link.safe_bytes
+    return not keeps_up(link) and (len(link.gaps) > 0 or broadcast_memory_bytes(link.connection) > link.safe_bytes)
+
+
+cdef inline bint keeps_up(BroadcastLink link) except -1:
+    """Whether a short broadcast would be neither dropped nor queued, and no gap has to be reported before it."""
+    return is_flowing(link.connection) and not link.gaps
+
+
+# The *lane* is the usual case within a burst: the link keeps up, and the frame of this turn has room for the message.
+
+cdef inline bint has_lane(BroadcastLink link, bytes head, Delivery message) except -1:
+    cdef PeerConnection connection = link.connection
+    cdef size_t size_bytes = 5 + STAMP_BYTES + PyBytes_GET_SIZE(head) + message.size_bytes
+    cdef size_t frame_bytes = connection.out.used + size_bytes
+    if not connection.dirty or connection.out.used == 0 or frame_bytes > connection.out.room:
+        return False
+    return (message.number != 0 and type(message.payload) is bytes and keeps_up(link)
+            and not ends_frame(connection, frame_bytes, size_bytes))
+
+
+cdef inline void write_in_lane(BroadcastLink link, bytes head, Delivery message) noexcept:
+    cdef PeerConnection connection = link.connection
+    cdef size_t head_bytes = PyBytes_GET_SIZE(head), size_bytes = 5 + STAMP_BYTES + head_bytes + message.size_bytes
+    cdef char* at = connection.out.bytes + connection.out.used
+    store32(at, <uint32_t>(size_bytes - 4))
+    at[4] = BROADCAST
+    write_stamp(at + 5, message)
+    memcpy(at + 5 + STAMP_BYTES, PyBytes_AS_STRING(head), head_bytes)
+    memcpy(at + 5 + STAMP_BYTES + head_bytes, PyBytes_AS_STRING(message.payload), message.size_bytes)
+    connection.out.used += size_bytes
+    connection.sent_count += 1
+    link.last_count = connection.sent_count
 
 
 cdef bint may_have_full_link(tuple links) except -1:
@@ -452,7 +493,7 @@ cdef inline void keep_spare(Publisher publisher, Buffer buffer) noexcept:
 # === receiving
 #
 # Broadcasts from a peer: each is counted, and given to the sinks and processes of its route. A message without a
-# receiver on this node is not decoded. peer_broadcasts.pxi has the format.
+# receiver on this node is not decoded.
 
 cdef enum:
     DISCARDED_BYTES_MAX = 64 * 1024     # between two calls of ``on_discarded``
@@ -462,12 +503,13 @@ cdef enum:
 
 
 cdef class BroadcastSource:
-    """The broadcasts that arrive in one session: see runtime/broadcasts/source.py."""
+    """The broadcasts that arrive in one session: see runtime/broadcasts/driver.py."""
     cdef public Totals totals           # the broadcasts that were received or reported as lost
     cdef public double next_listening_s  # from when on ``on_heard`` is called for a delivery
     cdef public int64_t uptime_ms       # of this node, when the session began
     cdef readonly uint64_t last_number  # the greatest of the messages that have arrived
     cdef uint64_t discarded_bytes
+    cdef Head run_head                  # see ``receive_run``
     cdef list heads                     # Head or None, by a hash of its bytes
 
     def __cinit__(self, *_):
@@ -482,7 +524,7 @@ cdef class Head:
     cdef str scope
     cdef object key, skipped
     cdef object address                 # or None
-    cdef uint8_t is_protected, can_wait
+    cdef uint8_t is_for_latest, is_protected, can_wait
     cdef Routes routes                  # these two are valid while the route is in the cache of a scope of topics
     cdef Route route
 
@@ -493,6 +535,7 @@ cdef int receive_broadcast(Scheduler scheduler, PeerConnection connection, Curso
     cdef bint is_first = False, was_running = True
     if source is None:
         return 0
+    source.run_head = None
     cdef const char* stamp = skip_stamp(cursor)
     cdef const char* head_at = cursor.at
     head = decode_head(source, cursor)
@@ -505,9 +548,7 @@ cdef int receive_broadcast(Scheduler scheduler, PeerConnection connection, Curso
     if type(head) is not Head:
         source.on_notice(head, is_first, was_running)
         return 0
-    source.totals.add_one((<Head>head).scope)
-    if stamp != NULL:
-        source.last_number = max(source.last_number, load64(stamp + 1))
+    count_broadcast(source, <Head>head, stamp)
     if not was_running or scheduler.closed or not find_route(scheduler, <Head>head):
         return 0
     return deliver_arrival(connection, source, <Head>head, head_at, stamp, cursor)
@@ -521,7 +562,7 @@ cdef inline bint find_route(Scheduler scheduler, Head head) except -1:
         if head.routes is None:
             return False
         head.route = route_of(head.routes, head.key)
-        head.scope = head.routes.scope  # one object for all topics: see peer_broadcasts.pxi
+        head.scope = head.routes.scope  # one object for all topics: see ``ByScope``
     return True
 
 
@@ -540,11 +581,61 @@ cdef inline int deliver_arrival(PeerConnection connection, BroadcastSource sourc
         count_received(head.routes, route, connection.node, cursor.end - cursor.at, now_s)
     if now_s >= source.next_listening_s:
         source.on_heard(now_s)
-    if head.address is not None:
-        return receive_addressed(head, arriving_delivery(connection, head, route, stamp, cursor))
-    if route.sinks:
-        deliver_to_sinks(route, arriving_delivery(connection, head, route, stamp, cursor))
-    return decode_for_processes(source, head, receivers, head_at, cursor) if receivers else 0
+    if head.address is not None or route.sinks:
+        deliver_encoded(head, route, arriving_delivery(connection, head, route, stamp, cursor.at, cursor.end))
+    if not receivers:
+        source.run_head = head
+    elif head.address is None:
+        decode_for_processes(source, head, receivers, head_at, cursor)
+    return 0
+
+
+cdef const char* receive_run(PeerConnection connection, const char* at, const char* end) except NULL:
+    """After a broadcast in a frame: take the *run* of further messages with its head, and return where that ends.
+
+    ``deliver_arrival`` has decided that the first one is only for subscriptions. That holds until the route changes.
+    """
+    cdef BroadcastSource source = connection.broadcast_source
+    if source is None or source.run_head is None or source.run_head.content is None or source.run_head.route is None:
+        return at
+    cdef Head head = source.run_head
+    cdef Routes routes = head.routes
+    cdef Route route = head.route
+    cdef Scheduler scheduler = connection.scheduler
+    cdef str node = connection.node
+    cdef const char* head_at = PyBytes_AS_STRING(head.content)
+    cdef Py_ssize_t head_bytes = PyBytes_GET_SIZE(head.content), before_bytes = 5 + STAMP_BYTES + head_bytes
+    cdef double now_s = frame_clock_s(scheduler)
+    cdef const char* envelope
+    try:
+        while is_in_run(at, end, head_at, head_bytes) and connection.status == UP and not scheduler.ready.used:
+            if not route.is_cached or route.receivers is None or route.receivers or scheduler.closed:
+                break
+            envelope = at
+            at += 4 + <size_t>load32(at)
+            count_broadcast(source, head, envelope + 5)
+            count_received(routes, route, node, at - envelope - before_bytes, now_s)
+            delivery = arriving_delivery(connection, head, route, envelope + 5, envelope + before_bytes, at)
+            deliver_encoded(head, route, delivery)
+            connection.received_count += 1
+    except Exception as error:
+        connection.received_count += 1
+        report_envelope_error(scheduler, connection, error)
+    return at
+
+
+cdef inline bint is_in_run(const char* at, const char* end, const char* head, Py_ssize_t head_bytes) noexcept:
+    """Whether a whole envelope follows that has a stamp, this head and a payload."""
+    cdef Py_ssize_t before_bytes = 5 + STAMP_BYTES + head_bytes
+    if end - at <= before_bytes or at[4] != BROADCAST or <uint8_t>at[5] != STAMP:
+        return False
+    return before_bytes < 4 + <Py_ssize_t>load32(at) <= end - at and memcmp(at + 5 + STAMP_BYTES, head, head_bytes) == 0
+
+
+cdef inline int count_broadcast(BroadcastSource source, Head head, const char* stamp) except -1:
+    if stamp != NULL:
+        source.last_number = max(source.last_number, load64(stamp + 1))
+    return source.totals.add_one(head.scope)
 
 
 cdef int decode_for_processes(BroadcastSource source, Head head, tuple receivers, const char* head_at,
@@ -559,15 +650,17 @@ cdef int decode_for_processes(BroadcastSource source, Head head, tuple receivers
     return deliver_decoded(head.routes, receivers, head.key, message, head.skipped, head_at, payload_at, cursor.end)
 
 
-cdef int receive_addressed(Head head, Delivery delivery) except -1:
-    if head.address == ALL_LATEST:
-        return deliver_to_latest(head.route, delivery)
+cdef inline int deliver_encoded(Head head, Route route, Delivery delivery) except -1:
+    if head.address is None:
+        return deliver_to_sinks(route, delivery)
+    if head.is_for_latest:
+        return deliver_to_latest(route, delivery)
     return deliver_to_address(head.routes, head.address, delivery)
 
 
 cdef inline Delivery arriving_delivery(PeerConnection connection, Head head, Route route, const char* stamp,
-                                       Cursor* cursor):
-    cdef Delivery delivery = new_delivery(topic_of(route), payload_to_keep(connection, cursor), connection.node)
+                                       const char* at, const char* end):
+    cdef Delivery delivery = new_delivery(topic_of(route), payload_to_keep(connection, at, end), connection.node)
     delivery.is_protected = head.is_protected
     delivery.can_wait = head.can_wait and (stamp != NULL or head.address is not None)     # a PubSub never waits
     if stamp != NULL:
@@ -576,12 +669,12 @@ cdef inline Delivery arriving_delivery(PeerConnection connection, Head head, Rou
     return delivery
 
 
-cdef inline object payload_to_keep(PeerConnection connection, Cursor* cursor):
+cdef inline object payload_to_keep(PeerConnection connection, const char* at, const char* end):
     """Return the rest of the envelope, for a reader that decodes it later."""
-    if connection.arriving is not None and <size_t>(cursor.end - cursor.at) > LONG_ENVELOPE_BYTES:
+    if connection.arriving is not None and <size_t>(end - at) > LONG_ENVELOPE_BYTES:
         if connection.arriving.segment is None or (connection.sharing is not None and connection.sharing.may_keep()):
-            return connection.arriving.rest_from(cursor.at)
-    return cursor.at[:cursor.end - cursor.at]
+            return connection.arriving.rest_from(at)
+    return at[:end - at]
 
 
 cdef inline int count_discarded(BroadcastSource source, size_t size_bytes) except -1:
@@ -646,6 +739,7 @@ cdef object decode_new_head(BroadcastSource source, Cursor* cursor, Py_ssize_t s
         if type(head.key) is not str:
             raise TypeError(f"the topic of an addressed broadcast is {type(head.key).__name__}")
         head.address = fields[3]
+        head.is_for_latest = head.address == ALL_LATEST
     head.is_protected = len(<tuple>fields) > 4 and fields[4] is True
     head.can_wait = len(<tuple>fields) <= 4
     if slot >= 0 and type(head.key) is str:

@@ -286,7 +286,7 @@ cdef object no_pattern(object match):
     return ConfigError(f"{match!r} is no pattern: write a type, a union such as int | str, or ... for anything")
 
 
-# --- Reading the mailbox of a process from a plain asyncio task, for cluster/pubsub/listener.py.
+# --- Reading the mailbox of a process from a plain asyncio task, for cluster/pubsub/handle.py.
 #
 # The process takes no message. It only awaits ``Arrival``, to wake the task. So the messages stay where the bounds of
 # mailboxes apply to them, and reading one costs no iteration of the event loop.
