@@ -511,3 +511,24 @@ def test_streams_server_and_client() -> None:
             await writer.wait_closed()
 
     run_real(main)
+
+
+def test_call_graph_shows_the_stack_of_a_handler() -> None:
+    class Debugged(zc.GenServer):
+        @zc.call
+        async def where(self) -> str:
+            return asyncio.format_call_graph()
+
+    async def main() -> None:
+        server = await Debugged.start()
+        assert "Debugged.where" in await server.where()
+
+    run(main)
+
+
+def test_wait_takes_the_task_of_a_call() -> None:
+    async def main() -> None:
+        (done,), _ = await asyncio.wait([asyncio.create_task(zc.call(await Echo.start(), "ping"))])
+        assert done.result() == "ping"
+
+    run(main)

@@ -237,6 +237,15 @@ cdef class Process(Runnable):
     def _asyncio_future_blocking(self, value):
         self.bits.blocking = 1 if value else 0
 
+    # ``asyncio.print_call_graph`` refuses a task that is not an instance of Future, and then reads who awaits it.
+    @property
+    def __class__(self):
+        return asyncio.Future
+
+    @property
+    def _asyncio_awaited_by(self):
+        return None
+
     def get_coro(self):
         return self.coroutine
 
