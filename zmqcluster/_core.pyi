@@ -22,6 +22,7 @@ from typing import (
 )
 
 from zmqcluster.ids import Destination
+from zmqcluster.native.codec import TypeCheck
 from zmqcluster.native.frame_io import FrameReceiver, FrameSender
 from zmqcluster.native.ids import Pid, Ref
 from zmqcluster.native.long_payload import LongPayload, Payload
@@ -1681,7 +1682,7 @@ class BaseDecoder:
     makes_views: bool
     reads_results: bool
     for_sender: Callable[[Scheduler, str], BaseDecoder] | None
-    def __init__(self, exact: Container[type] | None, record: type | None, fields: dict[str, Any]) -> None: ...
+    def __init__(self, check: TypeCheck | None) -> None: ...
     def decode(self, payload: Payload, enum_values: str | None = None) -> Any: ...
     @abstractmethod
     def convert(self, value: object, payload: Payload) -> Any: ...

@@ -102,8 +102,8 @@ from libc.string cimport memcmp, memcpy, memset
 from posix.time cimport clock_gettime, timespec
 
 from zmqcluster.native.codec cimport (
-    FREE_THREADED, Buffer, Cursor, RecordReader, decode_value, encode_payload, encode_value, get_text, get_varint,
-    load16, load32, load64, put_varint, raise_current_error, record_reader, reserve, shared_get, shared_item, store32,
+    FREE_THREADED, Buffer, Cursor, decode_value, encode_payload, encode_value, get_text, get_varint,
+    load16, load32, load64, put_varint, raise_current_error, reserve, shared_get, shared_item, store32,
     store64, unchecked_put,
 )
 from zmqcluster.native.ids cimport Pid, Ref, new_pid, new_ref

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import struct
 from collections.abc import Iterable
+from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import cache
 from typing import Any
@@ -95,21 +96,27 @@ READING = Reading("boiler", 7, 21.5, True, b"\0\1")
 
 
 @cache
-def _decoders() -> tuple[Decoder, Decoder]:
-    """A new one for each input would take most of the time."""
-    return Decoder(Reading), Decoder(Reading)
+def _learned_decoder() -> Decoder:
+    decoder = Decoder(Reading)
+    for _ in range(LEARNING_COUNT):
+        decoder.decode(encode_value(READING))
+    return decoder
+
+
+def _new_decoders() -> Iterator[Decoder]:
+    """Yield each one too seldom for it to learn. A new one for each input would take most of the time."""
+    while True:
+        yield from [Decoder(Reading)] * (LEARNING_COUNT - 1)
+
+
+NEW_DECODERS = _new_decoders()
 
 
 def record(content: bytes) -> None:
-    """A decoder that has learned its RecordReader gives what one without it gives."""
-    learned, unlearned = _decoders()
-    fitting = encode_value(READING)
-    for _ in range(LEARNING_COUNT):
-        learned.decode(fitting)
-    unlearned.decode(encode_value(vars(READING)))  # a payload of another kind removes its reader
-    outcome, expected = _decoded(learned, content), _decoded(unlearned, content)
-    assert outcome == expected, f"with a RecordReader {outcome:.300}, without {expected:.300}"
-    assert learned.decode(fitting) == READING
+    """A decoder that has learned the record gives what a new one gives."""
+    outcome, expected = _decoded(_learned_decoder(), content), _decoded(next(NEW_DECODERS), content)
+    assert outcome == expected, f"after learning {outcome:.300}, before {expected:.300}"
+    assert _learned_decoder().decode(encode_value(READING)) == READING
 
 
 def _decoded(decoder: Decoder, payload: bytes) -> str:

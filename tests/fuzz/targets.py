@@ -12,7 +12,7 @@ data_frame       data frames                 given to the core in a session that
 patterns         patterns and topics         a subscriber gets what a naive matcher says, from its node and a peer
 broadcasts       heads, notices, profiles    given to a whole node, which goes on working
 heads            stamps and heads            a session that has cached heads reads them as a new one does
-record           a payload of a dataclass    a decoder gives the same with its RecordReader as without it
+record           a payload of a dataclass    a decoder gives the same after it has learned the record as before
 gateway          frames of a plain socket    refused, or plain values within the pattern of the endpoint
 """
 

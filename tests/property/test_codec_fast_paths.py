@@ -1,7 +1,10 @@
 """The fast paths of the compiled codec, for scalars, notes and models, compared with the reference."""
 
 import decimal
+import gc
 import struct
+import sys
+from dataclasses import make_dataclass
 from datetime import date, datetime, timedelta
 from typing import Any
 
@@ -124,3 +127,28 @@ def test_a_renamed_slot_of_pydantic_is_refused_with_its_version(monkeypatch: pyt
     monkeypatch.setattr(model_shape, "EXTRA", "__renamed__")
     with pytest.raises(ConfigError, match=f"BaseModel.__renamed__, which is different in pydantic {pydantic.VERSION}"):
         model_shape.ModelShape(Model)
+
+
+@pytest.mark.parametrize("fields_count", [0, 1, 2, 40])
+@pytest.mark.parametrize("slots_count", [0, 1])
+@pytest.mark.parametrize("content", [7, {}])
+@pytest.mark.parametrize("has_dict", [False, True])
+def test_both_encoders_find_further_attributes(fields_count, slots_count, content, has_dict):
+    base = make_dataclass("Base", ["slot"][:slots_count], slots=True)
+    cls = make_dataclass("Counted", [f"field_{number}" for number in range(fields_count)], bases=(base,))
+    compiled.register_message(cls)
+    value = cls(*[content] * (fields_count + slots_count))
+    if has_dict:
+        vars(value)
+    assert compiled.encode_noted(value)[0] == encode_noted(cls(*[content] * (fields_count + slots_count)))
+    value.further = content
+    assert compiled.encode_noted(value)[0] == encode_noted(value)
+    assert compiled.decode(encode_noted(value)).further == content
+
+
+@pytest.mark.skipif(not sys._is_gil_enabled(), reason="without the GIL, the encoder reads __dict__")
+def test_the_codec_gives_a_dataclass_no_dict() -> None:
+    cls = compiled.register_message(make_dataclass("Lean", ["count", "unit"]))
+    value = cls(7, "kg")
+    received = compiled.decode(compiled.encode_noted(value)[0])
+    assert dict not in map(type, gc.get_referents(value, received))

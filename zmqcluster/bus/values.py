@@ -13,7 +13,6 @@ from zmqcluster.values.converter import Misfit
 from zmqcluster.values.hint import Hint
 from zmqcluster.values.plain import Encoded
 from zmqcluster.values.reader import HintReader, check_message_type
-from zmqcluster.values.records import RecordConverter
 from zmqcluster.values.rules import BUS, GATEWAY_JSON, Rules
 
 LONG_NUMBER = NUMBER_TAG.encode()
@@ -37,7 +36,7 @@ class Decoder(PlainDecoder):
         self.makes_views = not copy
         self._is_typed = kind is not None and kind is not Any
         if not self._is_typed:
-            super().__init__(exact=None, record=None, fields={})
+            super().__init__(None)
             return
         hint = kind if isinstance(kind, Hint) else Hint(kind)
         check_message_type(hint, rules)
@@ -45,12 +44,7 @@ class Decoder(PlainDecoder):
         converter = reader.converter(hint)
         self._has_decimal = reader.has_decimal()
         self._convert = converter.convert
-        record = None
-        fields = {}
-        if type(converter) is RecordConverter:
-            record = converter.cls
-            fields = {name: part.exact for name, part in converter.fields.items()}
-        super().__init__(converter.exact, record, fields)
+        super().__init__(converter.type_check({}))
         if not rules.decodes_bytes_for_parsers and reader.has_bytes():
             self._of_base64 = Decoder(hint, GATEWAY_JSON._replace(is_of_service=rules.is_of_service), copy=copy)
             self.for_sender = self._for_sender

@@ -2,7 +2,6 @@
 
 The caller owns the Buffer and frees ``bytes``. An error of ``encode_value`` leaves the Buffer as it was before.
 """
-cimport cython
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 
 
@@ -82,17 +81,6 @@ cdef class OwnFields:
     cdef int read_fields(self, Cursor* cursor, int depth) except -1
 
 
-@cython.final
-cdef class RecordReader:
-    """See encoding/typed_records.pxi."""
-    cdef object compiled
-    cdef bytes header
-    cdef tuple classes  # of each field, those that it may have
-    cdef list texts  # of each field, the last short str that it had, or None
-    cdef object read(self, bytes payload)
-
-
-cdef RecordReader record_reader(bytes payload, object cls, dict classes)
 cpdef encode_declaring(value)
 cpdef encode_payload(value, allocate, bytes prefix=*)
 cdef object encode_item(object value, object allocate)
@@ -109,6 +97,9 @@ cdef int encode_value(Buffer* buffer, object value, int depth) except -1
 ctypedef int (*unchecked_put)(Buffer* buffer, object value, int depth) noexcept
 cdef int raise_current_error() except -1
 cdef object decode_value(Cursor* cursor, int depth)
+# ``check`` is a TypeCheck, or None for any value: see encoding/type_checks.pxi.
+cdef bint passes_check(object check, object value) except -1
+cdef object decode_checked(object payload, object check, bint* is_accepted)
 cdef bint swap_reads_result(bint value) noexcept  # whether this thread decodes the result of a service
 cdef int64_t get_number(Cursor* cursor, int depth) except? -1
 cdef str get_text(Cursor* cursor)  # a str; short ones come from a cache, because names repeat

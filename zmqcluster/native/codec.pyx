@@ -22,15 +22,15 @@ from cpython.buffer cimport PyBuffer_IsContiguous, PyBuffer_Release, PyBuffer_To
 from cpython.bytearray cimport PyByteArray_FromStringAndSize
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_AsString, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.contextvars cimport get_value
-from cpython.dict cimport PyDict_Copy, PyDict_Next, PyDict_SetItem
+from cpython.dict cimport PyDict_Check, PyDict_Copy, PyDict_Next, PyDict_SetItem
 from cpython.float cimport PyFloat_AS_DOUBLE
-from cpython.list cimport PyList_GET_ITEM, PyList_GET_SIZE, PyList_New, PyList_SET_ITEM
+from cpython.list cimport PyList_GET_ITEM, PyList_GET_SIZE, PyList_New
 from cpython.long cimport PyLong_AsLongLongAndOverflow, PyLong_AsUnsignedLongLongMask
 from cpython.memoryview cimport PyMemoryView_Check, PyMemoryView_FromObject, PyMemoryView_GET_BUFFER
-from cpython.object cimport PyObject, PyObject_GenericGetAttr, PyObject_GenericSetAttr, PyTypeObject
+from cpython.object cimport Py_TYPE, PyObject, PyObject_GenericGetAttr, PyObject_GenericSetAttr, PyTypeObject
 from cpython.ref cimport Py_INCREF, Py_XDECREF
 from cpython.tuple cimport PyTuple_GET_ITEM, PyTuple_GET_SIZE, PyTuple_New, PyTuple_SET_ITEM
-from libc.stdint cimport INT32_MIN, UINT32_MAX, int8_t, int16_t, int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
+from libc.stdint cimport INT32_MIN, UINT32_MAX, int8_t, int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.stdlib cimport free, realloc
 from libc.string cimport memchr, memcpy, memmove, memset
 
@@ -86,7 +86,9 @@ cdef extern from *:
         if (size_bytes > 16) memcpy(to, from, size_bytes);
         else if (size_bytes >= 8) { memcpy(to, from, 8); memcpy(to + size_bytes - 8, from + size_bytes - 8, 8); }
         else if (size_bytes >= 4) { memcpy(to, from, 4); memcpy(to + size_bytes - 4, from + size_bytes - 4, 4); }
-        else while (size_bytes--) *to++ = *from++;
+        else if (size_bytes) {
+            to[0] = from[0]; to[size_bytes / 2] = from[size_bytes / 2]; to[size_bytes - 1] = from[size_bytes - 1];
+        }
     }
     static inline int zc_equal_bytes(const char *one, const char *other, size_t size_bytes) {
         if (size_bytes > 16) return memcmp(one, other, size_bytes) == 0;
@@ -98,8 +100,8 @@ cdef extern from *:
             size_t last = size_bytes - 4;
             return zc_load32(one) == zc_load32(other) && zc_load32(one + last) == zc_load32(other + last);
         }
-        while (size_bytes--) if (*one++ != *other++) return 0;
-        return 1;
+        if (size_bytes >= 2 && zc_load16(one) != zc_load16(other)) return 0;
+        return size_bytes == 0 || one[size_bytes - 1] == other[size_bytes - 1];
     }
     static inline int zc_is_ascii(const char *bytes, size_t size_bytes) {
         uint64_t all = 0;
@@ -123,6 +125,36 @@ cdef extern from *:
         if (text == NULL) { PyErr_Clear(); Py_RETURN_NONE; }
         return text;
     }
+    /* The same, but ``texts[index]`` if that is equal. Otherwise the new str replaces that one. */
+    static inline PyObject *zc_repeated_text(const char *bytes, size_t size_bytes, PyObject *texts, Py_ssize_t index) {
+        Py_ssize_t last_bytes;
+        PyObject *text = zc_shared_item(texts, index);
+        const char *last = zc_utf8(text, &last_bytes);
+        if (last != NULL && last_bytes == size_bytes && zc_equal_bytes(last, bytes, size_bytes)) return text;
+        Py_SETREF(text, zc_text(bytes, size_bytes));
+        if (text != NULL && text != Py_None) PyList_SetItem(texts, index, Py_NewRef(text));
+        return text;
+    }
+    /* A place is the name of a field, or the descriptor of its slot. A field that is not set gives Ellipsis. */
+    #define zc_is_slot(place) Py_IS_TYPE(place, &PyMemberDescr_Type)
+    static inline PyObject *zc_field_of(PyObject *value, PyObject *place) {
+        PyObject *part = zc_is_slot(place) ? PyMember_GetOne((char *)value, ((PyMemberDescrObject *)place)->d_member)
+            : Py_TYPE(value)->tp_getattro(value, place);
+        if (part != NULL || !PyErr_ExceptionMatches(PyExc_AttributeError)) return part;
+        PyErr_Clear();
+        return Py_Ellipsis;
+    }
+    static inline int zc_set_field(PyObject *value, PyObject *place, PyObject *part) {
+        int result = zc_is_slot(place) ? PyMember_SetOne((char *)value, ((PyMemberDescrObject *)place)->d_member, part)
+            : PyObject_GenericSetAttr(value, place, part);
+        Py_DECREF(part);
+        return result;
+    }
+    static inline int zc_set_pair(PyObject *pairs, PyObject *key, PyObject *part) {
+        int result = PyDict_SetItem(pairs, key, part);
+        Py_DECREF(part);
+        return result;
+    }
     static inline void zc_store_double(char *at, double value) {
         uint64_t bits; memcpy(&bits, &value, 8); zc_store64(at, bits);
     }
@@ -131,17 +163,60 @@ cdef extern from *:
     /* Bytes of the number or length that follows the tags 0xc0 to 0xdf. */
     static const uint8_t ZC_FIXED_BYTES[32] = {
         0, 0, 0, 0, 1, 2, 4, 1, 2, 4, 4, 8, 1, 2, 4, 8, 1, 2, 4, 8, 0, 0, 0, 0, 0, 1, 2, 4, 2, 4, 2, 4};
+    /* Read the None, bool, int or float with this tag. Any other value, or one that is cut off, gives Ellipsis. */
+    static inline PyObject *zc_single(const char **cursor, const char *end, uint8_t tag) {
+        const char *at = *cursor + 1;
+        #define ZC_TAKE(size_bytes, made) if (end - at < size_bytes) break; *cursor = at + size_bytes; return made
+        switch (tag) {
+        case 0xc0: ZC_TAKE(0, Py_None);
+        case 0xc2: ZC_TAKE(0, Py_False);
+        case 0xc3: ZC_TAKE(0, Py_True);
+        case 0xca: ZC_TAKE(4, PyFloat_FromDouble(zc_float(zc_load32(at))));
+        case 0xcb: ZC_TAKE(8, PyFloat_FromDouble(zc_double(zc_load64(at))));
+        case 0xcc: ZC_TAKE(1, PyLong_FromLong((uint8_t)*at));
+        case 0xcd: ZC_TAKE(2, PyLong_FromLong(zc_load16(at)));
+        case 0xce: ZC_TAKE(4, PyLong_FromUnsignedLong(zc_load32(at)));
+        case 0xcf: ZC_TAKE(8, PyLong_FromUnsignedLongLong(zc_load64(at)));
+        case 0xd0: ZC_TAKE(1, PyLong_FromLong((int8_t)*at));
+        case 0xd1: ZC_TAKE(2, PyLong_FromLong((int16_t)zc_load16(at)));
+        case 0xd2: ZC_TAKE(4, PyLong_FromLong((int32_t)zc_load32(at)));
+        case 0xd3: ZC_TAKE(8, PyLong_FromLongLong((int64_t)zc_load64(at)));
+        default: if ((int8_t)tag >= -32) { ZC_TAKE(0, PyLong_FromLong((int8_t)tag)); }
+        }
+        return Py_Ellipsis;
+    }
     """
+    ctypedef struct PyLongObject
     const char* utf8 "zc_utf8"(str text, Py_ssize_t* size_bytes) noexcept
     object text_or_none "zc_text"(const char* at, Py_ssize_t size_bytes)
     void copy_few "zc_copy_few"(char* to, const char* start, size_t size_bytes) noexcept  # fast up to 16 bytes
     bint equal_bytes "zc_equal_bytes"(const char* one, const char* other, size_t size_bytes) noexcept
-    object PyObject_GenericGetDict(object value, void* context)
     Py_ssize_t PyDict_GET_SIZE(dict) noexcept
     void store_double "zc_store_double"(char* at, double value) noexcept
-    double double_of "zc_double"(uint64_t bits) noexcept
-    double float_of "zc_float"(uint32_t bits) noexcept
+    bint PyUnstable_Long_IsCompact(PyLongObject* number) noexcept
+    Py_ssize_t PyUnstable_Long_CompactValue(PyLongObject* number) noexcept
     const uint8_t* FIXED_BYTES "ZC_FIXED_BYTES"
+
+    # For the loops over the parts of a value. Cython counts a reference to each ``object`` that it passes on, which
+    # takes a quarter of their time. So these functions use pointers.
+    Py_ssize_t tuple_size "PyTuple_GET_SIZE"(PyObject* items) noexcept
+    PyObject* tuple_item "PyTuple_GET_ITEM"(PyObject* items, Py_ssize_t index) noexcept
+    size_t bytes_size "PyBytes_GET_SIZE"(PyObject* content) noexcept
+    const char* bytes_at "PyBytes_AS_STRING"(PyObject* content) noexcept
+    Py_ssize_t dict_size "PyDict_GET_SIZE"(PyObject* pairs) noexcept
+    PyObject* Py_Ellipsis
+    PyObject* Py_None
+    # Each of these returns a new reference, or an immortal object ...
+    PyObject* field_of "zc_field_of"(object value, PyObject* place) except NULL
+    PyObject* get_single "zc_single"(const char** cursor, const char* end, uint8_t tag) except NULL
+    PyObject* repeated_text "zc_repeated_text"(const char* at, size_t size, PyObject* texts, size_t index) except NULL
+    # ... which one of these takes over.
+    object taken "(PyObject *)"(PyObject* part)
+    void drop "Py_DECREF"(PyObject* part) noexcept
+    void set_element "PyList_SET_ITEM"(object elements, Py_ssize_t index, PyObject* part) noexcept
+    void set_tuple_item "PyTuple_SET_ITEM"(object items, Py_ssize_t index, PyObject* part) noexcept
+    int set_field "zc_set_field"(object value, PyObject* place, PyObject* part) except -1
+    int set_pair "zc_set_pair"(object pairs, PyObject* key, PyObject* part) except -1
 
 cdef enum:
     BUFFER_BYTES_MIN = 256
@@ -221,7 +296,9 @@ cdef class CompiledType:
     cdef bytes plain_note  # the note that has only them
     cdef uint8_t rank  # of that note
     cdef bint is_plain  # its fields are read and set here, not by its shape
-    cdef bint has_dict_fields  # see Shape
+    cdef tuple places  # of the fields: those of the Shape, or else their names
+    cdef bint has_places  # of the Shape
+    cdef list texts  # of each field: the last short str that was decoded. Names and units often repeat
     cdef bint is_tuple
     cdef bint has_hooks
     cdef Py_ssize_t plain_size  # see Shape
@@ -241,7 +318,7 @@ cdef CompiledType compile_type(object message_type):
     cdef CompiledType compiled = CompiledType.__new__(CompiledType)
     compiled.message_type = message_type
     compiled.cls = message_type.cls
-    compiled.field_names = message_type.field_names
+    compiled.field_names = compiled.places = message_type.field_names
     compiled.by_keyword = message_type.by_keyword
     compiled.has_entries = message_type.has_entries
     compiled.is_of_field = message_type.is_of_field
@@ -270,8 +347,11 @@ cdef int compile_shape(CompiledType compiled, object shape) except -1:
     compiled.names = b"".join([encode(name) for name in shape.names])
     compiled.plain_note = encode(list(shape.names))
     compiled.rank = shape.rank
+    compiled.texts = [""] * len(shape.names)
     compiled.is_plain = shape.plain_size is not None
-    compiled.has_dict_fields = shape.has_dict_fields and not FREE_THREADED  # PyDict_Next needs the GIL
+    compiled.has_places = compiled.is_plain and shape.places is not None
+    if compiled.has_places:
+        compiled.places = shape.places
     compiled.is_tuple = issubclass(shape.cls, tuple)
     compiled.has_hooks = shape.has_hooks
     compiled.plain_size = shape.plain_size or 0
@@ -292,7 +372,7 @@ include "encoding/dict_templates.pxi"
 include "encoding/decode.pxi"
 include "encoding/library_scalars.pxi"
 include "encoding/notes.pxi"
-include "encoding/typed_records.pxi"
+include "encoding/type_checks.pxi"
 include "encoding/models.pxi"
 include "encoding/arrays.pxi"
 include "encoding/array_views.pxi"

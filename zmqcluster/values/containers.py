@@ -7,6 +7,7 @@ from operator import is_
 from typing import Any
 
 from zmqcluster.native.annotations import local_names
+from zmqcluster.native.codec import ItemsCheck, KeysCheck, PairsCheck, PositionsCheck, TypeCheck
 from zmqcluster.native.shapes.library_shape import FACTORIES, library_shape
 from zmqcluster.values.converter import AnnotationReader, Converter, Misfit, Plan
 from zmqcluster.values.hint import Hint, field_hints
@@ -57,6 +58,10 @@ class SequenceConverter(Converter):
         if has_class and all(map(is_, items, outer, strict=False)):
             return outer
         return self.made(self._collected, items, outer)
+
+    def new_check(self) -> tuple[TypeCheck, Iterable[Converter]]:
+        classes = [each for each in SEQUENCES if issubclass(each, self.cls)]
+        return (PositionsCheck if self._is_fixed else ItemsCheck)(classes=classes), self._items
 
     def _other_iterable(self, value: Any) -> Any:
         """Return a value such as a NamedTuple, or a str for a ``Sequence[str]``."""
@@ -119,6 +124,9 @@ class MappingConverter(Converter):
         if has_same_keys and all(map(is_, items, value.values(), strict=False)):
             return value
         return self._filled(self._empty(value) if has_class else self._new(), keys, items)
+
+    def new_check(self) -> tuple[TypeCheck, Iterable[Converter]]:
+        return PairsCheck(classes=[dict] if issubclass(dict, self.cls) else []), (self._key, self._item)
 
     def _items(self, keys: list[Any], items: Iterable[Any], plan: Plan | None = None) -> list[Any]:
         """An error names a key only to the operator who has typed it. The errors of programs reach logs."""
@@ -188,6 +196,9 @@ class TypedDictConverter(Converter):
         if all(map(is_, found, value, strict=False)) and all(map(is_, found.values(), value.values(), strict=False)):
             return value
         return found
+
+    def new_check(self) -> tuple[TypeCheck, Iterable[Converter]]:
+        return KeysCheck(self._fields, self._required), self._fields.values()
 
     def has_parts(self, outer: Any) -> bool:
         return isinstance(outer, dict) and self._required <= set(map(plain, outer))

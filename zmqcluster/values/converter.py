@@ -7,13 +7,13 @@ A converter takes a decoded value, an ``Encoded`` or the JSON of the shell, and 
 """
 
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from enum import Enum
 from typing import Any, NamedTuple, Protocol
 
 from zmqcluster.errors import DecodeError
-from zmqcluster.native.codec import decode
+from zmqcluster.native.codec import TypeCheck, decode
 from zmqcluster.native.shapes.library_shape import COLLECTIONS
 from zmqcluster.native.shapes.shape import FieldError
 from zmqcluster.values.hint import Hint
@@ -102,6 +102,17 @@ class Converter:
         if self.rules.is_printed:
             return plain_copy(value)
         return plain(value)
+
+    def type_check(self, made: dict[Converter, TypeCheck]) -> TypeCheck:
+        """Return the compiled check that accepts decoded values which ``convert`` would return unchanged."""
+        if self not in made:
+            made[self], parts = self.new_check()
+            made[self].parts = tuple(part.type_check(made) for part in parts)
+        return made[self]
+
+    def new_check(self) -> tuple[TypeCheck, Iterable[Converter]]:
+        """Return a check without its parts, and the converters of those: see native/encoding/type_checks.pxi."""
+        return TypeCheck(None if type(self) is Converter else self.exact), ()
 
     def prepare(self, value: Any, plan: Plan) -> Any:
         """Return a copy, because a parser may change its input. Raises Misfit only for what a parser cannot see."""

@@ -4,10 +4,12 @@ An object is restored without its constructor, as by the codec, so its validatio
 through the class's parser, or else through its constructor.
 """
 
+from collections.abc import Iterable
 from contextlib import suppress
 from decimal import Decimal
 from typing import Any
 
+from zmqcluster.native.codec import RecordCheck, TypeCheck
 from zmqcluster.native.declarations import find_by_tag
 from zmqcluster.native.message_types import MESSAGE_TYPES, MESSAGE_TYPES_BY_TAG
 from zmqcluster.native.notes import warn_once
@@ -94,6 +96,9 @@ class RecordConverter(Converter):
         return self._variants[making]
 
     # --- objects
+
+    def new_check(self) -> tuple[TypeCheck, Iterable[Converter]]:
+        return RecordCheck(self.cls, self.fields), self.fields.values()
 
     def _checked(self, value: Any) -> Any:
         for name, converter in self.fields.items():

@@ -2,6 +2,7 @@
 
 import math
 import sys
+from collections.abc import Iterable
 from contextlib import suppress
 from datetime import datetime, timedelta
 from decimal import Decimal
@@ -10,7 +11,7 @@ from functools import cached_property
 from typing import Any, get_args
 
 from zmqcluster.errors import DecodeError
-from zmqcluster.native.codec import decode
+from zmqcluster.native.codec import ChoiceCheck, TypeCheck, decode
 from zmqcluster.native.json_number import Number
 from zmqcluster.native.message_types import MessageType
 from zmqcluster.native.shapes.library_shape import SECRET, library_shape
@@ -259,6 +260,9 @@ class LiteralConverter(Converter):
         single(value)  # raises for a member whose value is not known
         choices = ", ".join(repr(choice) for choice, _ in self._choices)
         raise self.wrong(outer, f"one of {choices:.300}", f"one of [{choices}]")
+
+    def new_check(self) -> tuple[TypeCheck, Iterable[Converter]]:
+        return ChoiceCheck(choice for choice, _ in self._choices), ()
 
     def is_planned(self, outer: Any, plan: Plan) -> bool:
         return any(converter.is_planned(outer, plan) for _, converter in self._choices)

@@ -5,12 +5,14 @@ part of a value is remembered until the outermost union has returned.
 """
 
 import threading
+from collections.abc import Iterable
 from contextlib import suppress
 from datetime import date, datetime
 from enum import Enum
 from itertools import groupby
 from typing import Any
 
+from zmqcluster.native.codec import TypeCheck, UnionCheck
 from zmqcluster.native.json_number import Number
 from zmqcluster.values.converter import BASIC, AnnotationReader, Converter, Misfit, Plan
 from zmqcluster.values.hint import Hint
@@ -74,6 +76,12 @@ class UnionConverter(Converter):
         if isinstance(outcome, Misfit):
             raise Misfit(*outcome.args)
         return outcome
+
+    def new_check(self) -> tuple[TypeCheck, Iterable[Converter]]:
+        """A member with the class of the value comes first, unless another member has that class too."""
+        classes = [member.cls for member in self._members]
+        members = {each.cls: each for each in self._members if classes.count(each.cls) == 1}
+        return UnionCheck(self.exact, members), members.values()
 
     def _convert(self, value: Any) -> Any:
         outer = opened(value)

@@ -56,7 +56,7 @@ class Requester(BaseRequester):
 
 class PlainResultDecoder(PlainDecoder):
     def __init__(self) -> None:
-        super().__init__(exact=None, record=None, fields={})
+        super().__init__(None)
         self.reads_results = True
 
 

@@ -154,7 +154,7 @@ cdef class BaseProxy:
         cdef tuple payloads = encoded_arguments(arguments)
         for position in range(len(arguments)):
             decoder = (<list?>decoders)[position]
-            if decoder.exact is not None and not fits_as_it_is(decoder, arguments[position], None):
+            if not passes_check(decoder.check, arguments[position]):
                 place = position if position < count else names[position - count]
                 self.check(decoder, place, arguments[position], payloads[position])
         if names:

@@ -3,8 +3,8 @@
 Order of checks, the same in tests/reference: number or length after the tag, depth, size, elements.
 """
 
-# Dict keys and node names repeat. Each slot holds the last short string that hashed to it. Guarded by the GIL.
-cdef list key_cache = [None] * KEY_SLOTS
+# Dict keys and node names repeat. Each slot holds the last short string that hashed to it.
+cdef list key_cache = [""] * KEY_SLOTS
 
 
 cdef extern from *:
@@ -13,6 +13,9 @@ cdef extern from *:
     """
     bint reads_result "zc_reads_result"  # see swap_reads_result()
     bint reads_store "zc_reads_store"  # this thread is within decode_stored()
+
+
+ctypedef PyObject* (*get_pointer)(Cursor* cursor, int depth) except NULL
 
 
 def decode(data):
@@ -41,9 +44,16 @@ def decode(data):
 
 cdef inline object decode_to_end(Cursor* cursor):
     value = decode_value(cursor, 0)
-    if cursor.at != cursor.end:
-        raise_decode_error(cursor, cursor.at, f"{cursor.end - cursor.at} bytes after the value")
+    check_end(cursor)
     return value
+
+
+cdef inline int check_end(Cursor* cursor) except -1:
+    return raise_too_long(cursor) if cursor.at != cursor.end else 0
+
+
+cdef int raise_too_long(Cursor* cursor) except -1:
+    return raise_decode_error(cursor, cursor.at, f"{cursor.end - cursor.at} bytes after the value")
 
 
 def decode_stored(data):
@@ -93,8 +103,7 @@ def decode_varint(bytes data not None):
     cursor.origin = cursor.at = PyBytes_AS_STRING(data)
     cursor.end = cursor.origin + PyBytes_GET_SIZE(data)
     get_varint(&cursor, &value)
-    if cursor.at != cursor.end:
-        raise_decode_error(&cursor, cursor.at, f"{cursor.end - cursor.at} bytes after the value")
+    check_end(&cursor)
     return value
 
 
@@ -134,59 +143,44 @@ cdef inline uint64_t take_fixed(Cursor* cursor, const char* start, uint8_t tag) 
 
 
 cdef object decode_value(Cursor* cursor, int depth):
+    return taken(get_part(cursor, depth))
+
+
+cdef inline PyObject* get_part(Cursor* cursor, int depth) except NULL:
+    """``decode_value`` for the loops over the parts of a value. Most parts need no further call."""
+    cdef PyObject* part
+    if cursor.at < cursor.end:
+        part = get_single(&cursor.at, cursor.end, <uint8_t>cursor.at[0])
+        if part != Py_Ellipsis:
+            return part
+    return (<get_pointer>get_sized)(cursor, depth)
+
+
+cdef object get_sized(Cursor* cursor, int depth):
+    """Read a value that has a length, or raise the error for what is no value."""
     cdef const char* start = cursor.at
-    cdef uint8_t tag
     if start >= cursor.end:
         raise_decode_error(cursor, start, "a value is missing")
-    tag = <uint8_t>start[0]
+    cdef uint8_t tag = <uint8_t>start[0]
+    if is_extension(tag):
+        return get_extension(cursor, depth)
     cursor.at += 1
-    if tag < 0x80:
-        return <long>tag
-    if tag >= 0xe0:
-        return <long><int8_t>tag
     if tag < 0x90:
         return get_dict(cursor, start, tag & 15, depth)
     if tag < 0xa0:
         return get_list(cursor, start, tag & 15, depth)
     if tag < 0xc0:
         return get_str(cursor, start, tag & 31)
-    return get_tagged(cursor, start, tag, take_fixed(cursor, start, tag), depth)
-
-
-cdef object get_tagged(Cursor* cursor, const char* start, uint8_t tag, uint64_t number, int depth):
-    if tag == 0xc0:
-        return None
-    elif tag == 0xc2:
-        return False
-    elif tag == 0xc3:
-        return True
-    elif tag == 0xcb:
-        return double_of(number)
-    elif tag == 0xcc or tag == 0xcd or tag == 0xce or tag == 0xcf:
-        return number
-    elif tag == 0xd9 or tag == 0xda or tag == 0xdb:
-        return get_str(cursor, start, number)
-    elif tag == 0xc7 or tag == 0xc8 or tag == 0xc9:
-        return get_extension(cursor, start, number, depth)
-    elif tag == 0xc4 or tag == 0xc5 or tag == 0xc6:
-        return get_bytes(cursor, start, number)
-    elif tag == 0xd0:
-        return <long long><int8_t>number
-    elif tag == 0xd1:
-        return <long long><int16_t>number
-    elif tag == 0xd2:
-        return <long long><int32_t>number
-    elif tag == 0xd3:
-        return <long long><int64_t>number
-    elif tag == 0xdc or tag == 0xdd:
-        return get_list(cursor, start, number, depth)
-    elif tag == 0xde or tag == 0xdf:
-        return get_dict(cursor, start, number, depth)
-    elif tag == 0xca:
-        return float_of(<uint32_t>number)
-    elif tag == 0xc1:
-        raise_decode_error(cursor, start, "0xc1 is the tag of nothing")
-    return get_extension(cursor, start, 1 << (tag - 0xd4), depth)  # 0xd4 to 0xd8
+    cdef uint64_t length = take_fixed(cursor, start, tag)
+    if 0xd9 <= tag <= 0xdb:
+        return get_str(cursor, start, length)
+    if 0xc4 <= tag <= 0xc6:
+        return get_bytes(cursor, start, length)
+    if tag == 0xdc or tag == 0xdd:
+        return get_list(cursor, start, length, depth)
+    if tag == 0xde or tag == 0xdf:
+        return get_dict(cursor, start, length, depth)
+    raise_decode_error(cursor, start, "0xc1 is the tag of nothing")
 
 
 cdef int skip_value(Cursor* cursor, int depth) except -1:
@@ -247,9 +241,7 @@ cdef list get_list(Cursor* cursor, const char* start, size_t count, int depth):
     need(cursor, start, count)
     cdef list parts = PyList_New(count)
     for i in range(count):
-        part = decode_value(cursor, depth + 1)
-        Py_INCREF(part)
-        PyList_SET_ITEM(parts, i, part)
+        set_element(parts, i, get_part(cursor, depth + 1))
     return parts
 
 
@@ -257,9 +249,7 @@ cdef tuple get_parts(Cursor* cursor, size_t count, int depth):
     cdef size_t i
     cdef tuple parts = PyTuple_New(count)
     for i in range(count):
-        part = decode_value(cursor, depth)
-        Py_INCREF(part)
-        PyTuple_SET_ITEM(parts, i, part)
+        set_tuple_item(parts, i, get_part(cursor, depth))
     return parts
 
 
@@ -271,7 +261,7 @@ cdef dict get_pairs(Cursor* cursor, size_t count, int depth):
         tag = <uint8_t>cursor.at[0] if cursor.at < cursor.end else 0
         if 0xa0 <= tag < 0xc0:
             key = get_short_key(cursor, tag & 31)
-            PyDict_SetItem(value, key, decode_value(cursor, depth))
+            set_pair(value, <PyObject*>key, get_part(cursor, depth))
         else:
             get_other_pair(value, cursor, depth)
     return value
@@ -317,19 +307,12 @@ cdef str get_short_key(Cursor* cursor, size_t size_bytes):
 
 
 cdef inline str get_cached_str(Cursor* cursor, const char* start, size_t size_bytes):
-    cdef Py_ssize_t cached_bytes
-    cdef uint32_t slot
     need(cursor, start, size_bytes)
-    slot = slot_of(cursor.at, size_bytes)
-    cached = shared_item(key_cache, slot)
-    if cached is not None:
-        text = utf8(<str>cached, &cached_bytes)
-        if <size_t>cached_bytes == size_bytes and equal_bytes(text, cursor.at, size_bytes):
-            cursor.at += size_bytes
-            return <str>cached
-    key = get_str(cursor, start, size_bytes)
-    key_cache[slot] = key
-    return key
+    text = taken(repeated_text(cursor.at, size_bytes, <PyObject*>key_cache, slot_of(cursor.at, size_bytes)))
+    if text is None:
+        raise_decode_error(cursor, start, "not UTF-8")
+    cursor.at += size_bytes
+    return <str>text
 
 
 cdef str get_text(Cursor* cursor):
@@ -388,15 +371,11 @@ cdef size_t get_count(Cursor* cursor) except? 0xffffffffffffffff:
     return count
 
 
-cdef object get_extension(Cursor* cursor, const char* start, size_t size_bytes, int depth):
+cdef object get_extension(Cursor* cursor, int depth):
+    cdef const char* start = cursor.at
     cdef Cursor payload
-    cdef int code
-    need(cursor, start, size_bytes + 1)
-    code = <int8_t>cursor.at[0]
-    payload.origin = cursor.origin
-    payload.at = cursor.at + 1
-    payload.end = cursor.at = payload.at + size_bytes
-    value = get_payload(&payload, start, code, depth)
+    cdef int code = get_extension_header(cursor, &payload)
+    value = get_noted(&payload, start, depth) if code == 15 else get_payload(&payload, start, code, depth)
     if payload.at != payload.end:
         raise_decode_error(&payload, start, f"{payload.end - payload.at} bytes too many in extension {code}")
     return value
@@ -410,8 +389,6 @@ cdef object get_payload(Cursor* payload, const char* start, int code, int depth)
         return get_identifier(payload, code)
     if code == 10 or code == 11:
         return get_message(payload, start, code, depth)
-    if code == 15:
-        return get_noted(payload, start, depth)
     if code == 2:
         return get_set(payload, start, depth)
     if code == 3:
@@ -557,17 +534,36 @@ cdef object known_copy(str tag):
 
 cdef tuple get_fields(Cursor* payload, CompiledType compiled, size_t count, int depth):
     """``get_parts`` for the fields of a program's class: an error names the field."""
-    cdef size_t i = 0
+    cdef size_t i
     cdef tuple parts = PyTuple_New(count)
-    try:
-        for i in range(count):
-            part = decode_value(payload, depth)
-            Py_INCREF(part)
-            PyTuple_SET_ITEM(parts, i, part)
-    except DecodeError as error:
-        place = f"{compiled.cls.__qualname__}.{compiled.field_names[i]}"
-        raise DecodeError(error.offset, f"{error.problem}, in {place}") from None
+    for i in range(count):
+        set_tuple_item(parts, i, get_field(payload, compiled, i, depth))
     return parts
+
+
+cdef inline PyObject* get_field(Cursor* cursor, CompiledType compiled, size_t index, int depth) except NULL:
+    cdef PyObject* part
+    cdef uint8_t tag
+    if cursor.at < cursor.end:
+        tag = <uint8_t>cursor.at[0]
+        if not 0xa0 <= tag < 0xc0:
+            part = get_single(&cursor.at, cursor.end, tag)
+            if part != Py_Ellipsis:
+                return part
+        elif tag & 31 < cursor.end - cursor.at:
+            part = repeated_text(cursor.at + 1, tag & 31, <PyObject*>compiled.texts, index)
+            if part != Py_None:
+                cursor.at += 1 + (tag & 31)
+                return part
+    return get_sized_field(cursor, compiled, index, depth)
+
+
+cdef PyObject* get_sized_field(Cursor* cursor, CompiledType compiled, size_t index, int depth) except NULL:
+    try:
+        return (<get_pointer>get_sized)(cursor, depth)
+    except DecodeError as error:
+        place = f"{compiled.cls.__qualname__}.{compiled.field_names[index]}"
+        raise DecodeError(error.offset, f"{error.problem}, in {place}") from None
 
 
 cdef object get_enum_member(Cursor* payload, CompiledType compiled):

@@ -40,7 +40,7 @@ cdef dict get_dict(Cursor* cursor, const char* start, size_t count, int depth):
         return get_pairs(cursor, count, depth + 1)
     slot = <uint32_t>(load64(start) * <uint64_t>0x9E3779B97F4A7C15 >> (64 - SLOT_BITS))
     template = <Template>shared_item(templates, slot)
-    if template is not None and template.value is not None and <size_t>PyDict_GET_SIZE(template.value) == count:
+    if template is not None and template.value is not None and <size_t>dict_size(<PyObject*>template.value) == count:
         value = get_by_template(template, cursor, count, depth + 1)
     if value is None:
         value = get_pairs(cursor, count, depth + 1)
@@ -66,7 +66,7 @@ cdef dict get_by_template(Template template, Cursor* cursor, size_t count, int d
             cursor.at += key_bytes
             if value is None:
                 value = PyDict_Copy(template.value)
-            PyDict_SetItem(value, <object>PyTuple_GET_ITEM(template.keys, i), decode_value(cursor, depth))
+            set_pair(value, tuple_item(<PyObject*>template.keys, i), get_part(cursor, depth))
             template.differences_count += 1
         else:
             cursor.at = pairs

@@ -2,7 +2,6 @@
 
 # Whether the last extension of a depth and count was wide: its length had 32 bits. A wrong guess costs a memmove.
 cdef uint8_t wide_guesses[WIDE_GUESSES]
-cdef object NOT_SET = object()
 # The buffer of the last encode(), for the next one. An encode() within an encode() finds it empty.
 # Without the GIL it stays empty.
 cdef Buffer kept_buffer
@@ -118,7 +117,7 @@ cdef bytes encoded(object value, bint keeps_layout):
             free(buffer.bytes)
 
 
-cdef int encode_value(Buffer* buffer, object value, int depth) except -1:
+cdef inline int encode_value(Buffer* buffer, object value, int depth) except -1:
     """Append ``value``. After an error ``used`` is as before; an EncodeError has the path to the value at fault."""
     cdef size_t start = buffer.used
     if (<unchecked_put>put)(buffer, value, depth) < 0:
@@ -185,20 +184,22 @@ cdef int put(Buffer* buffer, object value, int depth) except -1:
         return put_int(buffer, value)
     if value is None:
         return put_byte(buffer, 0xc0)
-    cls = type(value)
-    if cls is bool:
+    if type(value) is bool:
         return put_byte(buffer, 0xc3 if value is True else 0xc2)
-    if cls is float:
+    if type(value) is float:
         return put_float(buffer, value)
-    if cls is list:
+    if type(value) is list:
         return put_list(buffer, <list>value, depth)
-    if cls is bytes:
+    if type(value) is bytes:
         return put_bytes(buffer, <bytes>value)
-    if cls is Pid:
+    if type(value) is Pid:
         return put_identifier(buffer, 5, (<Pid>value).node, (<Pid>value).incarnation, (<Pid>value).id)
-    if cls is Ref:
+    if type(value) is Ref:
         return put_identifier(buffer, 6, (<Ref>value).node, (<Ref>value).incarnation, (<Ref>value).id)
-    return put_other(buffer, value, cls, depth)
+    compiled = shared_get(compiled_types, <object>Py_TYPE(value))
+    if compiled is not None:
+        return put_message(buffer, value, <CompiledType>compiled, depth)
+    return put_other(buffer, value, type(value), depth)
 
 
 cdef inline int put_part(Buffer* buffer, PyObject* part, int depth) except -1:
@@ -214,9 +215,6 @@ cdef inline int put_part(Buffer* buffer, PyObject* part, int depth) except -1:
 
 
 cdef int put_other(Buffer* buffer, object value, object cls, int depth) except -1:
-    compiled = shared_get(compiled_types, cls)
-    if compiled is not None:
-        return put_message(buffer, value, <CompiledType>compiled, depth)
     if PyDateTime_CheckExact(value):
         return put_datetime(buffer, value)
     if cls is UUID:
@@ -244,9 +242,9 @@ cdef int put_other(Buffer* buffer, object value, object cls, int depth) except -
     if is_pandas_scalar(cls) and not is_fingerprinting():
         return put_pandas_scalar(buffer, value, depth)
     if find_by_class(cls, declares=purpose == FOR_BUS) is not None or cls in scalar_writers:
-        return put_other(buffer, value, cls, depth)
+        return put(buffer, value, depth)
     if purpose == FOR_STORE and declare_by_name(cls):
-        return put_other(buffer, value, cls, depth)
+        return put(buffer, value, depth)
     if purpose == FOR_BUS and (base := as_base(value)) is not None:
         return put(buffer, base, depth)
     return raise_encode_error(describe_problem(value))
@@ -357,6 +355,8 @@ cdef inline int put_float(Buffer* buffer, object value) except -1:
 
 cdef inline int put_int(Buffer* buffer, object value) except -1:
     cdef int overflow = 0
+    if PyUnstable_Long_IsCompact(<PyLongObject*>value) and PyUnstable_Long_CompactValue(<PyLongObject*>value) >= 0:
+        return put_unsigned(buffer, PyUnstable_Long_CompactValue(<PyLongObject*>value))
     cdef int64_t number = PyLong_AsLongLongAndOverflow(value, &overflow)
     return put_big_int(buffer, value) if overflow != 0 else put_number(buffer, number)
 
@@ -435,8 +435,7 @@ cdef int put_payload(Buffer* buffer, int code, bytes payload) except -1:
     cdef size_t size_bytes = PyBytes_GET_SIZE(payload)
     cdef bint wide = size_bytes > 0xff
     cdef size_t start = open_extension(buffer, wide)
-    memcpy(reserve(buffer, size_bytes), PyBytes_AS_STRING(payload), size_bytes)
-    buffer.used += size_bytes
+    put_encoded(buffer, payload)
     close_extension(buffer, code, start, wide)
     return 0
 
@@ -450,24 +449,20 @@ cdef int put_identifier(Buffer* buffer, int code, str node, uint64_t incarnation
     return 0
 
 
-cdef size_t open_extension(Buffer* buffer, bint wide) except 0:
+cdef inline size_t open_extension(Buffer* buffer, bint wide) except 0:
     """Leave space for the header of an extension; return the offset of its payload."""
     reserve(buffer, 6)
     buffer.used += 6 if wide else 3
     return buffer.used
 
 
-cdef int close_extension(Buffer* buffer, int code, size_t start, bint wide) except -1:
+cdef inline int close_extension(Buffer* buffer, int code, size_t start, bint wide) except -1:
     """Write the header; move the payload if ``wide`` was guessed wrong. Return whether the extension is wide."""
     cdef size_t size_bytes = buffer.used - start
-    cdef size_t header = start - (6 if wide else 3)
-    cdef char* at
     if wide != (size_bytes > 0xff):
-        reserve(buffer, 3)
         wide = not wide
-        buffer.used = header + (6 if wide else 3) + size_bytes
-        memmove(buffer.bytes + buffer.used - size_bytes, buffer.bytes + start, size_bytes)
-    at = buffer.bytes + header
+        start = move_payload(buffer, start, 3 if wide else -3)
+    cdef char* at = buffer.bytes + start - (6 if wide else 3)
     if wide:
         at[0] = <char>0xc9
         store32(at + 1, <uint32_t>size_bytes)
@@ -477,6 +472,13 @@ cdef int close_extension(Buffer* buffer, int code, size_t start, bint wide) exce
         at[1] = <char>size_bytes
         at[2] = <char>code
     return wide
+
+
+cdef size_t move_payload(Buffer* buffer, size_t start, int distance) except 0:
+    reserve(buffer, 3)
+    memmove(buffer.bytes + start + distance, buffer.bytes + start, buffer.used - start)
+    buffer.used += distance
+    return start + distance
 
 
 cdef inline int check_depth(int depth) except -1:
@@ -543,9 +545,13 @@ cdef int put_pairs(Buffer* buffer, dict value, int depth) except -1:
     check_depth(depth)
     put_count(buffer, count, 0x80, 0xde)
     while PyDict_Next(value, &at, &key, &part):
-        held = <object>part  # while its key is written
-        put_part(buffer, key, depth + 1)
-        put_part(buffer, <PyObject*>held, depth + 1)
+        if type(<object>key) is str:
+            put_str(buffer, <str>key)
+            put_part(buffer, part, depth + 1)
+        else:
+            held = <object>part  # while its key is written
+            put_part(buffer, key, depth + 1)
+            put_part(buffer, <PyObject*>held, depth + 1)
         written += 1
     if written != count:
         raise_encode_error("it changed while it was being encoded")
@@ -573,8 +579,7 @@ cdef int put_set(Buffer* buffer, object value, int code, Py_ssize_t count, int d
     # The order of a set differs from one OS process to another; the order of the bytes does not.
     pieces.sort()
     for piece in pieces:
-        memcpy(reserve(buffer, PyBytes_GET_SIZE(piece)), PyBytes_AS_STRING(piece), PyBytes_GET_SIZE(piece))
-        buffer.used += PyBytes_GET_SIZE(piece)
+        put_encoded(buffer, piece)
     close_extension(buffer, code, start, False)
     return 0
 
@@ -618,24 +623,26 @@ cdef int check_storable(CompiledType compiled, object value) except -1:
 
 
 cdef inline int put_encoded(Buffer* buffer, bytes content) except -1:
-    memcpy(reserve(buffer, PyBytes_GET_SIZE(content)), PyBytes_AS_STRING(content), PyBytes_GET_SIZE(content))
-    buffer.used += PyBytes_GET_SIZE(content)
+    return put_content(buffer, PyBytes_AS_STRING(content), PyBytes_GET_SIZE(content))
+
+
+cdef inline int put_content(Buffer* buffer, const char* content, size_t size_bytes) except -1:
+    memcpy(reserve(buffer, size_bytes), content, size_bytes)
+    buffer.used += size_bytes
     return 0
 
 
 cdef int put_positional(Buffer* buffer, object value, CompiledType compiled, object parts, int depth) except -1:
     """Write the tag and the fields, which are ``parts`` unless that is None."""
-    cdef uint8_t* guess = guess_of(depth, PyBytes_GET_SIZE(compiled.header))
+    cdef PyObject* header = <PyObject*>compiled.header
+    cdef uint8_t* guess = guess_of(depth, bytes_size(header))
     cdef bint wide = guess[0]
     cdef size_t start = open_extension(buffer, wide)
-    put_encoded(buffer, compiled.header)
+    put_content(buffer, bytes_at(header), bytes_size(header))
     if parts is not None:
-        for part in parts:
-            put_part(buffer, <PyObject*>part, depth + 1)
+        put_each(buffer, parts, depth + 1)
     elif compiled.has_own_fields and isinstance(value, OwnFields):  # else the class is a stand-in
         (<OwnFields>value).write_fields(buffer, depth + 1)
-    elif compiled.has_dict_fields:
-        put_dict_fields(buffer, value, compiled, depth)
     elif compiled.model_notes is not None:
         put_model_fields(buffer, value, compiled, depth)
     else:
@@ -644,33 +651,26 @@ cdef int put_positional(Buffer* buffer, object value, CompiledType compiled, obj
     return 0
 
 
-cdef int put_fields(Buffer* buffer, object value, CompiledType compiled, int depth) except -1:
-    for name in compiled.field_names:
-        put_field(buffer, value, name, depth)
+cdef int put_each(Buffer* buffer, object parts, int depth) except -1:
+    for part in parts:
+        put_part(buffer, <PyObject*>part, depth)
     return 0
 
 
-cdef inline int put_field(Buffer* buffer, object value, object name, int depth) except -1:
-    part = getattr(value, name, NOT_SET)
-    if part is NOT_SET:
-        return raise_encode_error(f"its field {name!r} is not set")
-    return put_part(buffer, <PyObject*>part, depth + 1)
-
-
-cdef int put_dict_fields(Buffer* buffer, object value, CompiledType compiled, int depth) except -1:
-    """``put_fields`` without a lookup for each field: ``__dict__`` nearly always has them in their order."""
-    cdef tuple names = compiled.field_names
-    cdef Py_ssize_t at = 0, i
-    cdef PyObject* key
-    cdef PyObject* part
-    attributes = PyObject_GenericGetDict(value, NULL)
-    for i in range(PyTuple_GET_SIZE(names)):
-        if PyDict_Next(attributes, &at, &key, &part) and key == PyTuple_GET_ITEM(names, i):
-            held = <object>part
-            put_part(buffer, <PyObject*>held, depth + 1)
-        else:
-            put_field(buffer, value, names[i], depth)
+cdef inline int put_fields(Buffer* buffer, object value, CompiledType compiled, int depth) except -1:
+    cdef PyObject* places = <PyObject*>compiled.places
+    cdef Py_ssize_t i
+    for i in range(tuple_size(places)):
+        part = taken(field_of(value, tuple_item(places, i)))
+        if part is ...:
+            check_field_is_set(value, compiled, i)
+        put_part(buffer, <PyObject*>part, depth + 1)
     return 0
+
+
+cdef int check_field_is_set(object value, CompiledType compiled, Py_ssize_t index) except -1:
+    name = compiled.field_names[index]
+    return 0 if hasattr(value, name) else raise_encode_error(f"its field {name!r} is not set")
 
 
 cdef int put_enum_member(Buffer* buffer, object value, CompiledType compiled) except -1:

@@ -179,7 +179,7 @@ cdef object read_common_scalar(int code, const char* at, size_t size_bytes):
     if code == 8 and is_plain_decimal(at, at + size_bytes):
         return Decimal(text_or_none(at, size_bytes))
     if code == 9 and size_bytes == 16 and knows_uuid_slots:
-        value = new_object(UUID)
+        value = new_object(<PyTypeObject*>UUID)
         PyObject_GenericSetAttr(value, "int", int_of_16_bytes(at))
         PyObject_GenericSetAttr(value, "is_safe", UNKNOWN_SAFETY)
         return value

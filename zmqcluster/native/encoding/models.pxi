@@ -72,7 +72,7 @@ cdef object get_model(Cursor* cursor, const char* start, CompiledType compiled, 
 
 
 cdef object new_model(CompiledType compiled, dict fields, set fields_set):
-    value = new_object(compiled.cls)
+    value = new_object(<PyTypeObject*>compiled.cls)
     PyObject_GenericSetAttr(value, "__dict__", fields)
     PyObject_GenericSetAttr(value, FIELDS_SET, set(fields_set))
     PyObject_GenericSetAttr(value, EXTRA, None)

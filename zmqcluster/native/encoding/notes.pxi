@@ -25,50 +25,79 @@ cdef int put_zoned(Buffer* buffer, int code, bytes payload, list note) except -1
     return 0
 
 
-cdef int put_shaped(Buffer* buffer, object value, CompiledType compiled, int depth) except -1:
+cdef inline int put_shaped(Buffer* buffer, object value, CompiledType compiled, int depth) except -1:
+    if compiled.is_plain and dict_size(<PyObject*>compiled.kept) == 0 and has_only_fields(value, compiled):
+        return put_noted(buffer, value, compiled, None, compiled.rank, <PyObject*>compiled.plain_note, depth)
+    return put_by_shape(buffer, value, compiled, depth)
+
+
+cdef int put_by_shape(Buffer* buffer, object value, CompiledType compiled, int depth) except -1:
+    if compiled.model_notes is not None and not compiled.kept:
+        rank, note = note_of_model(value, compiled)
+        return put_noted(buffer, value, compiled, None, rank, <PyObject*>note, depth)
+    parts = compiled.shape.values(value)
+    rank, pairs = compiled.shape.pairs(value, encode_part, depth + 1)
+    if purpose == FOR_BUS:
+        pairs += compiled.shape.bus_pairs
+    return put_noted(buffer, value, compiled, parts, rank, <PyObject*>pairs, depth)
+
+
+cdef inline int put_noted(
+    Buffer* buffer, object value, CompiledType compiled, object parts, uint8_t rank, PyObject* note, int depth,
+) except -1:
+    """``put_positional`` with a note, which is its bytes, or the list of what follows the names."""
     global without_layout
-    cdef uint8_t* guess = guess_of(depth, PyBytes_GET_SIZE(compiled.header) + 4)
+    cdef uint8_t* guess = guess_of(depth, bytes_size(<PyObject*>compiled.header) + 4)
     cdef bint wide = guess[0]
     cdef bint omits_layout = without_layout == buffer
-    cdef size_t start
-    cdef uint8_t rank
-    cdef bytes note = None
-    cdef list pairs = None
-    parts = None
-    if compiled.is_plain and not compiled.kept \
-            and (compiled.plain_size < 0 or attributes_count(value, compiled) == compiled.plain_size):
-        rank = compiled.rank
-        note = compiled.plain_note
-    elif compiled.model_notes is not None and not compiled.kept:
-        rank, note = note_of_model(value, compiled)
-    else:
-        parts = compiled.shape.values(value)
-        rank, pairs = compiled.shape.pairs(value, encode_part, depth + 1)
-        if purpose == FOR_BUS:
-            pairs += compiled.shape.bus_pairs
     if omits_layout:
         if rank == LAYOUT:
             return put_positional(buffer, value, compiled, parts, depth)
         without_layout = NULL  # a value whose note stays keeps all the notes within it
-    start = open_noted(buffer, rank, wide)
+    cdef size_t start = open_noted(buffer, rank, wide)
     put_positional(buffer, value, compiled, parts, depth)
-    if note is not None:
-        put_encoded(buffer, note)
+    if type(<object>note) is bytes:
+        put_content(buffer, bytes_at(note), bytes_size(note))
     else:
-        put_count(buffer, len(compiled.field_names) + len(pairs), 0x90, 0xdc)
-        put_encoded(buffer, compiled.names)
-        for part in pairs:
-            put_part(buffer, <PyObject*>part, depth + 1)
+        put_names_and_pairs(buffer, compiled, <list>note, depth)
     guess[0] = close_extension(buffer, 15, start, wide)
     if omits_layout:
         without_layout = buffer
     return 0
 
 
-cdef inline Py_ssize_t attributes_count(object value, CompiledType compiled) except -1:
-    if compiled.has_dict_fields:
-        return len(PyObject_GenericGetDict(value, NULL))
-    return len(value.__dict__)
+cdef int put_names_and_pairs(Buffer* buffer, CompiledType compiled, list pairs, int depth) except -1:
+    put_count(buffer, len(compiled.field_names) + len(pairs), 0x90, 0xdc)
+    put_encoded(buffer, compiled.names)
+    return put_each(buffer, pairs, depth + 1)
+
+
+cdef struct Referents:
+    Py_ssize_t count
+    bint has_dict
+
+
+cdef int count_referent(PyObject* referent, void* referents) except -1:
+    (<Referents*>referents).count += 1
+    (<Referents*>referents).has_dict |= PyDict_Check(<object>referent)
+    return 0
+
+
+cdef inline bint has_only_fields(object value, CompiledType compiled) except -1:
+    """Whether a value of a plain class has no further attributes.
+
+    Python makes the ``__dict__`` of an object only when that is read, and the object is then larger and slower. So the
+    attributes are counted as by ``gc.get_referents``, which finds the class, and either them or an existing dict.
+    """
+    cdef Referents referents = Referents(0, False)
+    if compiled.plain_size < 0:
+        return True
+    if compiled.has_places and not FREE_THREADED:
+        Py_TYPE(value).tp_traverse(<PyObject*>value, count_referent, &referents)
+        if referents.count == 1 + tuple_size(<PyObject*>compiled.places):
+            if compiled.plain_size > 1 or not referents.has_dict:  # else ``__dict__`` may pass for the only field
+                return True
+    return len(value.__dict__) == compiled.plain_size
 
 
 def encode_part(value, int depth):
@@ -83,20 +112,31 @@ def encode_part(value, int depth):
         free(buffer.bytes)
 
 
-cdef int get_extension_header(Cursor* cursor, Cursor* payload) except -1000:
+cdef inline int get_extension_header(Cursor* cursor, Cursor* payload) except -1000:
     """Skip a value that must be an extension. Set ``payload`` to its content, and return its type."""
+    cdef const char* at = cursor.at
+    cdef size_t size_bytes
+    if cursor.end - at >= 3 and <uint8_t>at[0] == 0xc7 and <uint8_t>at[1] <= cursor.end - at - 3:  # as most are
+        size_bytes = <uint8_t>at[1]
+        at += 3
+    else:
+        size_bytes = take_extension_size(cursor)
+        at = cursor.at + 1
+    payload.origin = cursor.origin
+    payload.at = at
+    payload.end = cursor.at = at + size_bytes
+    return <int8_t>(at - 1)[0]
+
+
+cdef Py_ssize_t take_extension_size(Cursor* cursor) except -1:
     cdef const char* start = cursor.at
     cdef uint8_t tag = <uint8_t>start[0] if start < cursor.end else 0
-    cdef size_t size_bytes
     if not is_extension(tag):
         raise_decode_error(cursor, start, "not an extension")
     cursor.at += 1
-    size_bytes = take_fixed(cursor, start, tag) if tag <= 0xc9 else <uint64_t>(1 << (tag - 0xd4))
+    cdef size_t size_bytes = take_fixed(cursor, start, tag) if tag <= 0xc9 else <uint64_t>(1 << (tag - 0xd4))
     need(cursor, start, size_bytes + 1)
-    payload.origin = cursor.origin
-    payload.at = cursor.at + 1
-    payload.end = cursor.at = payload.at + size_bytes
-    return <int8_t>(payload.at - 1)[0]
+    return size_bytes
 
 
 cdef inline bint is_extension(uint8_t tag) noexcept:
@@ -135,19 +175,45 @@ cdef object get_noted(Cursor* payload, const char* start, int depth):
     return value
 
 
-cdef object get_named(Cursor* fields, Cursor* note, const char* start, int depth):
+cdef inline object get_named(Cursor* fields, Cursor* note, const char* start, int depth):
     """Read a message whose note has the names of its fields."""
-    cdef size_t count, note_count, i
-    cdef CompiledType compiled
-    cdef dict found
-    cdef set fields_set
-    cdef const char* note_start = note.at
+    cdef PyObject* checks = NULL
     check_nesting(fields, start, depth)
-    count = get_count(fields)
-    compiled = get_type(fields, 11)
+    cdef size_t count = get_count(fields)
+    cdef CompiledType compiled = get_type(fields, 11)
     if count == 0 or compiled.shape is None:
         raise_decode_error(fields, start, "malformed note")
     count -= 1
+    if compiled.has_places and count == <size_t>len(compiled.places) and is_plain_note(note, compiled):
+        note.at = note.end
+        return get_record(fields, compiled, depth + 1, &checks)
+    return get_by_shape(fields, note, start, compiled, count, depth)
+
+
+cdef inline object get_record(Cursor* fields, CompiledType compiled, int depth, PyObject** checks):
+    """Read each field into its place. ``checks[0]`` is NULL, or a tuple with a TypeCheck for each field.
+
+    It is set to NULL if one of those does not accept its field.
+    """
+    cdef PyObject* places = <PyObject*>compiled.places
+    cdef PyObject* part
+    cdef Py_ssize_t i
+    record = new_object(<PyTypeObject*>compiled.cls)
+    for i in range(tuple_size(places)):
+        part = get_field(fields, compiled, i, depth)
+        set_field(record, tuple_item(places, i), part)
+        if checks[0] != NULL and not accepts(tuple_item(checks[0], i), part, depth):
+            checks[0] = NULL
+    return record
+
+
+cdef object get_by_shape(
+    Cursor* fields, Cursor* note, const char* start, CompiledType compiled, size_t count, int depth,
+):
+    cdef size_t note_count, i
+    cdef dict found
+    cdef set fields_set
+    cdef const char* note_start = note.at
     if compiled.is_plain and count == <size_t>len(compiled.field_names) and is_plain_note(note, compiled):
         note.at = note.end
         values = get_fields(fields, compiled, count, depth + 1)
@@ -183,8 +249,8 @@ cdef object get_named(Cursor* fields, Cursor* note, const char* start, int depth
 
 
 cdef inline bint is_plain_note(Cursor* note, CompiledType compiled) noexcept:
-    cdef Py_ssize_t size_bytes = PyBytes_GET_SIZE(compiled.plain_note)
-    return note.end - note.at == size_bytes and equal_bytes(note.at, PyBytes_AS_STRING(compiled.plain_note), size_bytes)
+    cdef PyObject* plain = <PyObject*>compiled.plain_note
+    return note.at + bytes_size(plain) == note.end and equal_bytes(note.at, bytes_at(plain), bytes_size(plain))
 
 
 cdef object build_by_name(Cursor* fields, const char* start, CompiledType compiled, dict found):
@@ -209,11 +275,11 @@ cdef object get_or_skip(Cursor* cursor, int depth):
         return Undecoded(PyBytes_FromStringAndSize(start, cursor.at - start), error.with_traceback(None))
 
 
-cdef inline object new_object(object cls):
+cdef inline object new_object(PyTypeObject* cls):
     """``object.__new__(cls)``, without the call through Python if the class has no other ``__new__``."""
-    if (<PyTypeObject*>cls).tp_new == (<PyTypeObject*>object).tp_new:
-        return (<PyTypeObject*>cls).tp_new(cls, <PyObject*>NO_ARGUMENTS, NULL)
-    return object.__new__(cls)
+    if cls.tp_new == (<PyTypeObject*>object).tp_new:
+        return cls.tp_new(<type><PyObject*>cls, <PyObject*>NO_ARGUMENTS, NULL)
+    return object.__new__(<object>cls)
 
 
 cdef object new_plain(CompiledType compiled, tuple values):
@@ -222,7 +288,7 @@ cdef object new_plain(CompiledType compiled, tuple values):
     cdef PyObject* name
     if compiled.is_tuple:
         return tuple.__new__(compiled.cls, values)
-    value = new_object(compiled.cls)
+    value = new_object(<PyTypeObject*>compiled.cls)
     for i in range(PyTuple_GET_SIZE(values)):
         name = PyTuple_GET_ITEM(names, i)
         PyObject_GenericSetAttr(value, <object>name, <object>PyTuple_GET_ITEM(values, i))

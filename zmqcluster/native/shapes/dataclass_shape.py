@@ -32,10 +32,21 @@ class DataclassShape(Shape):
         self.bus_pairs += base64_pairs(annotations_of_fields(cls))
         if is_simple and not (self.other_slots or self.bus_pairs) and self.derived_names <= self.all_names:
             self.plain_size = len(self.all_names - slots) if cls.__dictoffset__ else -1
-            members = [vars(each).get(name) for each in classes for name in self.names]
-            has_descriptor = any(map(inspect.isdatadescriptor, members))
-            has_getattribute = any("__getattribute__" in vars(each) for each in classes)
-            self.has_dict_fields = self.plain_size > 0 and not has_descriptor and not has_getattribute
+            self.places = self._places(classes)
+
+    def _places(self, classes: list[type[Any]]) -> tuple[object, ...] | None:
+        if inspect.isabstract(self.cls) or any(vars(each).keys() & {"__getattribute__", "__del__"} for each in classes):
+            return None
+        places: list[object] = []
+        for name in self.names:
+            member = next((vars(each)[name] for each in classes if name in vars(each)), None)
+            if inspect.ismemberdescriptor(member) and member.__objclass__ in classes:
+                places.append(member)
+            elif inspect.isdatadescriptor(member):
+                return None
+            else:
+                places.append(name)
+        return tuple(places)
 
     def hooks(self) -> list[Any]:
         """Return the class's own functions that run when a value is made, with None for one that it lacks."""

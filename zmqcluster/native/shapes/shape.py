@@ -71,7 +71,9 @@ class Shape:
     derived_names: frozenset[str] = frozenset()  # attributes which that code may set
     # Not None: the codec reads and sets the fields itself, of a value whose __dict__ has this many entries (-1: none).
     plain_size: int | None = None
-    has_dict_fields = False  # to read a field from __dict__ gives the same as getattr
+    # Not None: no code of the class runs when such a value is made, filled, read or dropped. Each field then has a
+    # place, which is the descriptor of its slot, or else its name.
+    places: tuple[object, ...] | None = None
     is_plain_model = False  # the codec reads the fields from __dict__, and the note depends only on which were set
     # Further pairs of the note, only on a Bus: what is saved, and the hashes of arguments, must not change.
     bus_pairs: tuple[object, ...] = ()

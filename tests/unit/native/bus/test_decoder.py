@@ -1,13 +1,15 @@
-"""A decoder learns a RecordReader from records that fit. That changes its speed, and none of its results."""
+"""A decoder checks values in compiled code, and learns records that fit. That changes none of its results."""
 
 import gc
+from collections.abc import Sequence
 from dataclasses import dataclass, make_dataclass, replace
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple, NotRequired, TypedDict
 
 import pytest
 
 from zmqcluster.bus.values import Decoder, encode_value
 from zmqcluster.errors import DecodeError
+from zmqcluster.native.codec import TypeCheck
 
 LEARNING_COUNT = 16
 
@@ -66,10 +68,11 @@ PAYLOADS = {
 }
 
 
-def has_reader(decoder: Decoder) -> bool:
+def knows_record(decoder: Decoder) -> bool:
     """The core does not expose it, but the garbage collector sees the list that holds it."""
-    lists = [each for each in gc.get_referents(decoder) if type(each) is list]
-    return any(type(item).__name__ == "RecordReader" for each in lists for item in each)
+    checks = [each for each in gc.get_referents(decoder) if isinstance(each, TypeCheck)]
+    lists = [each for each in gc.get_referents(*checks) if type(each) is list]
+    return any(type(item).__name__ == "KnownRecord" for each in lists for item in each)
 
 
 def after(value: object, count: int = LEARNING_COUNT) -> Decoder:
@@ -86,20 +89,9 @@ def outcome(decoder: Decoder, payload: bytes) -> str:
         return f"error: {error}"
 
 
-def test_the_reader_is_learned_from_the_sixteenth_record() -> None:
-    assert not has_reader(after(READING, LEARNING_COUNT - 1))
-    assert has_reader(after(READING))
-
-
-def test_the_reader_stays_until_a_payload_of_another_kind_and_is_learned_again() -> None:
-    decoder = after(READING)
-    decoder.decode(PAYLOADS["other values"])
-    assert has_reader(decoder)
-    decoder.decode(PAYLOADS["a dict"])
-    assert not has_reader(decoder)
-    for _ in range(LEARNING_COUNT):
-        decoder.decode(FITTING)
-    assert has_reader(decoder)
+def test_a_record_is_learned_from_its_sixteenth_payload() -> None:
+    assert not knows_record(after(READING, LEARNING_COUNT - 1))
+    assert knows_record(after(READING))
 
 
 @pytest.mark.parametrize("name", PAYLOADS)
@@ -122,3 +114,55 @@ def test_other_kinds_of_records_are_built_as_by_a_new_decoder(cls: Any) -> None:
     for count in (b"\x08", b"\x0d", b"\xc0"):  # 8, 13 and None
         payload = encode_value(cls(127)).replace(b"\x7f", count)
         assert outcome(after(cls(7)), payload) == outcome(Decoder(cls), payload)
+
+
+class Row(TypedDict):
+    count: int
+    remark: NotRequired[str]
+
+
+@dataclass
+class Tree:
+    kind: Literal["leaf", 1]
+    children: list[Tree]
+
+
+class WithoutConversions(Decoder):
+    def convert(self, value: object, payload: object) -> Any:
+        return "not accepted"
+
+
+@pytest.mark.parametrize(
+    ("kind", "fitting", "misfits"),
+    [
+        (dict, {"a": [READING]}, [[]]),
+        (dict[str, list[int]], {"a": [1]}, [{1: [1]}, {"a": ["1"]}, {"a": (1,)}]),
+        (Sequence[float], (1, 2.5), [[None], {1.5}]),
+        (set[str], {"a"}, [{1}, frozenset("a")]),
+        (tuple[int, bytes], (1, b""), [(1,), (1, b"", 2), (b"", 1), [1, b""]]),
+        (Row, {"count": 1}, [{}, {"count": "1"}, {"count": 1, "remark": None}, {"count": 1, 2: 3}]),
+        (Tree, Tree("leaf", [Tree(1, [])]), [Tree(True, []), Tree(1, [Tree("root", [])]), Tree(1, [READING])]),
+        (Frozen | Reading | None, READING, [replace(READING, count="7"), Frozen("7"), Point(7)]),
+        (list[Frozen] | None, [Frozen(7)], [[Frozen(None)], [None]]),
+    ],
+)
+def test_only_values_that_fit_skip_the_converters(kind: Any, fitting: object, misfits: list[object]) -> None:
+    decoder = WithoutConversions(kind)
+    for _ in range(LEARNING_COUNT + 1):
+        assert decoder.decode(encode_value(fitting)) == fitting
+        assert {decoder.decode(encode_value(each)) for each in misfits} == {"not accepted"}
+
+
+def test_a_record_with_a_finalizer_is_made_only_of_complete_fields() -> None:
+    finalized = []
+
+    @dataclass
+    class Finalized:
+        text: str
+
+        def __del__(self) -> None:
+            finalized.append(vars(self))
+
+    decoder = after(Finalized("boiler"))
+    assert outcome(decoder, encode_value(Finalized("boiler")).replace(b"boiler", b"boile\xff")).startswith("error")
+    assert {} not in finalized
