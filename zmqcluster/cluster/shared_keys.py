@@ -18,6 +18,10 @@ HAS_FIELDS = (
     "a cluster-wide key cannot contain an instance of {name}, because nodes would match its fields by position, and "
     "disagree about the key once you reorder them. Use a string, or a tuple such as ({fields})"
 )
+HAS_ORDER = (
+    "a cluster-wide key cannot contain a frozendict, because nodes would tell equal ones apart by the order of their "
+    "items. Use tuple(sorted(key.items()))"
+)
 
 
 def check_shared_key(key: Any) -> None:
@@ -38,6 +42,8 @@ def _parts_of(value: Any) -> Iterable[Any]:
         return list(value)
     if type(value) is dict:
         return list(value.items())
+    if type(value) is frozendict and MESSAGE_TYPES[frozendict].is_declared:
+        raise ConfigError(HAS_ORDER)
     message_type = MESSAGE_TYPES.get(type(value))
     if message_type is None or message_type.field_names is None:
         return []

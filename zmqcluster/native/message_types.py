@@ -18,7 +18,13 @@ from zmqcluster.native.extension_types import TO_PAYLOAD
 from zmqcluster.native.json_number import NUMBER_SHAPE, NUMBER_TAG, Number
 from zmqcluster.native.shapes.custom_shape import CustomShape, hook_advice
 from zmqcluster.native.shapes.dataclass_shape import DataclassShape
-from zmqcluster.native.shapes.library_shape import COLLECTIONS, EMPTY_WHEN_CALLED, FACTORIES, library_shape
+from zmqcluster.native.shapes.library_shape import (
+    COLLECTIONS,
+    EMPTY_WHEN_CALLED,
+    FACTORIES,
+    FrozenDictShape,
+    library_shape,
+)
 from zmqcluster.native.shapes.model_shape import ModelShape, is_model
 from zmqcluster.native.shapes.numpy_shapes import numpy_classes, numpy_shape
 from zmqcluster.native.shapes.record_fields import has_fields
@@ -370,6 +376,10 @@ MESSAGE_TYPES[Number] = MESSAGE_TYPES_BY_TAG[NUMBER_TAG] = MessageType(
 
 for _collection in COLLECTIONS:
     register_message(_collection, f"python.{_collection.__name__}")
+# It counts as declared, so that a program may give it an encoding of its own.
+MESSAGE_TYPES[frozendict] = replace(
+    MESSAGE_TYPES_BY_TAG["python.OrderedDict"], cls=frozendict, shape=FrozenDictShape(), is_declared=True
+)
 
 for _reason in (
     exits.Normal,

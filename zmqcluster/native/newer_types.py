@@ -8,6 +8,7 @@ msgspec, and those with an ``encode`` function, always count as such. Release 0.
   rollback. A second fingerprint includes them.
 - The arguments of a call with ``once`` are hashed without field classes, for the same reason, and again with them.
 - Release 0.9.0 lacks the scalars of pandas, and the buffers in attributes that may be left out. So do all fingerprints.
+- Release 0.10.0 lacks ``frozendict``. So do all fingerprints of steps.
 """
 
 import threading

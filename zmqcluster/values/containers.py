@@ -1,7 +1,7 @@
 """Converters of sequences, sets, mappings and TypedDicts."""
 
-from collections import Counter, defaultdict, deque
-from collections.abc import Iterable
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Iterable, MutableMapping
 from contextlib import suppress
 from operator import is_
 from typing import Any
@@ -32,7 +32,8 @@ def by_name(value: dict[Any, Any]) -> dict[str, Any]:
 
 def _opened(converter: Converter, value: Any) -> Any:
     """As ``opened_collection``, also for a deque or another class of ``collections`` as a command prints it."""
-    shape = library_shape(converter.cls) if converter.names_class(value) else None
+    cls = OrderedDict if converter.cls is frozendict else converter.cls
+    shape = library_shape(cls) if converter.names_class(value) else None
     if shape is not None and value.keys() == {CLASS, *shape.names}:
         return converter.made(shape.assemble, value, {}, False)
     return opened_collection(value)
@@ -112,7 +113,7 @@ class MappingConverter(Converter):
         value = _opened(self, value)
         if type(value) is SentObject:
             value = value.fields()
-        if not isinstance(value, dict):
+        if not isinstance(value, dict | frozendict):
             raise self.wrong(value, "a JSON object", "dict")
         has_class = isinstance(value, self.cls)
         has_exact_keys = self._key.exact.issuperset(map(type, value))
@@ -143,7 +144,9 @@ class MappingConverter(Converter):
                     return self._key.convert(parse_json(text))
             raise
 
-    def _empty(self, value: dict[Any, Any]) -> dict[Any, Any]:
+    def _empty(self, value: Any) -> Any:
+        if type(value) is frozendict:
+            return frozendict()
         found = value.copy()  # a defaultdict keeps its factory
         found.clear()
         return found
@@ -151,16 +154,19 @@ class MappingConverter(Converter):
     def _new(self) -> Any:
         if self.cls is defaultdict and self._item.cls in FACTORIES.values():
             return defaultdict(self._item.cls)
-        return self.cls()
+        return {} if self.cls is MutableMapping else self.cls()
 
-    def _filled(self, found: dict[Any, Any], keys: list[Any], items: list[Any]) -> dict[Any, Any]:
-        found.update(self.made(dict, zip(keys, items, strict=True)))
-        if len(found) < len(keys):
+    def _filled(self, found: Any, keys: list[Any], items: list[Any]) -> Any:
+        pairs = self.made(dict, zip(keys, items, strict=True))
+        if len(pairs) < len(keys):
             raise Misfit(" takes each key once, but two are equal after their conversion")
+        if type(found) is frozendict:
+            return frozendict(pairs)
+        found.update(pairs)
         return found
 
     def has_parts(self, outer: Any) -> bool:
-        return isinstance(outer, dict)
+        return isinstance(outer, dict | frozendict)
 
     def prepare_parts(self, outer: Any, plan: Plan) -> Any:
         keys = [self._prepared_key(key, plan) for key in outer]

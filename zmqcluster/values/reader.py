@@ -121,6 +121,8 @@ def _converter_class(cls: Any, rules: Rules) -> type[Converter]:
         return TypedDictConverter
     if cls in (dict, abc.Mapping, abc.MutableMapping) or (cls in COLLECTIONS and cls is not deque):
         return MappingConverter
+    if cls is frozendict and MESSAGE_TYPES[cls].is_declared:  # else the program has given it an encoding
+        return MappingConverter
     is_abstract = cls.__module__ == abc.__name__ and issubclass(cls, abc.Iterable)
     if cls in SEQUENCES or (is_abstract and any(issubclass(each, cls) for each in SEQUENCES)):
         return SequenceConverter

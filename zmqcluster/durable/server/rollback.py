@@ -62,7 +62,7 @@ REPLY_WITHDRAWN = "this call has run, but its reply was given by another call, w
 ROLLED_BACK = Crashed("Refusal", "a refused call has changed the saved state", "")
 
 CLASSES_MAX = 1024
-COLLECTIONS = (dict, list, tuple, deque, set, frozenset)
+COLLECTIONS = (dict, list, tuple, deque, set, frozenset, frozendict)
 
 Parts = dict[int | str, Any]  # by position, or by the name of the attribute
 
@@ -177,7 +177,7 @@ def restored(kept: KeptObject, saved: Any) -> Any:
     for key, part in kept.parts.items():
         if key in parts:
             parts[key] = restored(part, parts[key])
-    if isinstance(target, tuple | frozenset):
+    if isinstance(target, tuple | frozenset | frozendict):
         return target if _is_same(target, saved) else _rebuilt(saved, parts)
     _refill(target, saved, parts)
     return target if _has_parts(target) or _is_same(target, saved) else saved
@@ -219,7 +219,7 @@ def _keep(value: Any, shared_ids: set[int]) -> KeptObject:
 
 def _parts_of(value: Any) -> Parts:
     """A copy of a key or of a set's member may be unequal to the original, so these have positions too."""
-    if isinstance(value, dict):
+    if isinstance(value, dict | frozendict):
         return dict(enumerate(chain.from_iterable(value.items())))
     if isinstance(value, set | frozenset):
         return dict(enumerate(sorted(value, key=encode)))
@@ -239,7 +239,10 @@ def _slots_of(cls: type[Any]) -> dict[int | str, MemberDescriptorType]:
 
 
 def _rebuilt(saved: Any, parts: Parts) -> Any:
-    """Return a tuple or a frozenset of these parts. Nothing else refers to the old one, or all its parts were kept."""
+    """Return a frozen collection of these parts. Nothing else refers to the old one, or all its parts were kept."""
+    if isinstance(saved, frozendict):
+        items = list(parts.values())
+        return frozendict(zip(items[::2], items[1::2], strict=True))
     base: Any = tuple if isinstance(saved, tuple) else frozenset
     return base.__new__(type(saved), parts.values())
 

@@ -17,7 +17,8 @@ cdef extern from *:
     """
     #define zc_is_unhashable(object) (Py_TYPE(object)->tp_hash == PyObject_HashNotImplemented)
     #define zc_has_heap_type(object) PyType_HasFeature(Py_TYPE(object), Py_TPFLAGS_HEAPTYPE)
-    #define zc_is_frozen_collection(object) (PyTuple_Check(object) || PyFrozenSet_Check(object))
+    #define zc_is_frozen_collection(object) \\
+        (PyTuple_Check(object) || PyFrozenSet_Check(object) || PyFrozenDict_Check(object))
     #define zc_class_of(object) ((PyObject*)Py_TYPE(object))
     #define zc_has_instance_dict(object) (Py_TYPE(object)->tp_dictoffset != 0)
     """

@@ -7,11 +7,13 @@ from decimal import Decimal
 from typing import Any
 
 from zmqcluster.errors import EncodeError
+from zmqcluster.native.newer_types import is_fingerprinting
 from zmqcluster.native.shapes.shape import Shape
 from zmqcluster.support.private_names import changed_in
 
 COLLECTIONS = (Counter, OrderedDict, defaultdict, deque)  # need no declaration
 EMPTY_WHEN_CALLED = (bool, int, float, str, bytes, list, tuple, dict, set, frozenset, *COLLECTIONS)
+FROZEN = "#frozen"  # this OrderedDict stands for a frozendict
 SECRET = "secret_value"  # the name of the part that tools do not show
 # What a defaultdict may call, by name. Declared classes are added with their tags.
 FACTORIES: dict[str, Any] = {cls.__name__: cls for cls in (*EMPTY_WHEN_CALLED, Decimal)}
@@ -36,7 +38,23 @@ class LibraryShape(Shape):
         return self.take(value)
 
     def assemble(self, fields: dict[str, Any], others: dict[str, Any], must_derive: bool) -> Any:
-        return self.make(self.cls, *[fields[name] for name in self.names])
+        cls = frozendict if self.cls is OrderedDict and FROZEN in others else self.cls
+        return self.make(cls, *[fields[name] for name in self.names])
+
+
+class FrozenDictShape(LibraryShape):
+    """A frozendict is sent as an OrderedDict with the fact FROZEN, so that release 0.10 can read its items."""
+
+    def __init__(self) -> None:
+        super().__init__(frozendict, *_ITEMS)
+
+    def values(self, value: Any) -> Sequence[object]:
+        if is_fingerprinting():
+            raise EncodeError("message", "a frozendict is left out of this fingerprint")
+        return super().values(value)
+
+    def further(self, value: Any) -> tuple[dict[str, object], dict[str, object]]:
+        return {FROZEN: True}, {}
 
 
 def library_shape(cls: type[Any]) -> LibraryShape | None:

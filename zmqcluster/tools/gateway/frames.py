@@ -233,6 +233,8 @@ class Format:
         if module == "numpy" and hasattr(value, "tolist"):
             self._check_size(math.prod(max(1, length) for length in value.shape))  # before the slow conversion
             return value.tolist()
+        if isinstance(value, frozendict):
+            return dict(value)
         if dataclasses.is_dataclass(value):
             return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
         raise TypeError(f"the format cannot represent this {type(value).__name__}")

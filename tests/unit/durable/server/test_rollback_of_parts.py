@@ -124,6 +124,29 @@ async def test_task_with_only_a_nested_object_keeps_its_changes(shop):
     assert await shop.read() == {"ada": [[], [1, 2, 3]]}
 
 
+class Catalogue(zc.GenServer, durable="rollback of parts.catalogues"):
+    shelves: frozendict[str, list[int]] = frozendict()
+
+    @zc.call
+    def open(self) -> None:
+        self.shelves = self._alias = frozendict(top=[], bottom=[])
+
+    @zc.call(raises=ValueError)
+    def add(self, cents: int) -> frozendict[str, list[int]]:
+        self._alias["top"].append(cents)
+        if cents < 0:
+            raise ValueError("no")
+        return self.shelves
+
+
+async def test_change_within_a_shared_frozendict_is_rolled_back(node):
+    catalogue = await Catalogue.start_link(name="catalogue")
+    await catalogue.open()
+    with pytest.raises(ValueError, match="no"):
+        await catalogue.add(-100)
+    assert repr(await catalogue.add(200)) == repr(frozendict(top=[200], bottom=[]))
+
+
 def test_only_parts_with_a_second_reference_and_their_containers_are_shared():
     state = {"ada": [Cart(), Cart()], "bob": [Cart()]}
     assert shared_parts(state) == set()
