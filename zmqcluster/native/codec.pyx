@@ -58,7 +58,7 @@ from zmqcluster.native.newer_types import check_newer_type, is_fingerprinting
 from zmqcluster.native.notes import with_zone, zone_note
 from zmqcluster.native.pandas_scalars import check_distinct, is_pandas_scalar, plain_scalar
 from zmqcluster.native.shapes import model_shape
-from zmqcluster.native.shapes.numpy_dtypes import describe_dtype, plain_dtype
+from zmqcluster.native.shapes.numpy_shapes import describe_dtype, plain_dtype
 from zmqcluster.support.constants import BUFFER_BYTES_MAX, DEPTH_MAX, LONG_ENVELOPE_BYTES, MESSAGE_BYTES_MAX
 from zmqcluster.errors import DecodeError, EncodeError, FrameTooLarge
 
@@ -284,7 +284,7 @@ cdef class CompiledType:
     cdef tuple field_names  # None for an enum
     cdef bytes header  # of the array, and the tag
     cdef dict members  # of an enum, by name; None for other classes
-    cdef dict enum_entries  # by name, see enum_values.pxi; None unless the members equal an int, a float or a str
+    cdef dict enum_entries  # by name, see payloads.pxi; None unless the members equal an int, a float or a str
     cdef bint by_keyword
     cdef bint has_own_fields
     cdef bint has_entries
@@ -366,14 +366,10 @@ cdef int compile_shape(CompiledType compiled, object shape) except -1:
 
 
 include "encoding/encode.pxi"
-include "encoding/enum_values.pxi"
 include "encoding/payloads.pxi"
-include "encoding/dict_templates.pxi"
 include "encoding/decode.pxi"
 include "encoding/library_scalars.pxi"
 include "encoding/notes.pxi"
 include "encoding/type_checks.pxi"
-include "encoding/models.pxi"
 include "encoding/arrays.pxi"
-include "encoding/array_views.pxi"
 include "encoding/strip_notes.pxi"

@@ -18,7 +18,7 @@ from zmqcluster.native.message_types import (
     register_declared,
 )
 from zmqcluster.native.shapes.model_shape import is_model
-from zmqcluster.native.shapes.record_fields import is_attrs, record_fields
+from zmqcluster.native.shapes.record_shapes import is_attrs, record_fields
 from zmqcluster.native.wire_names import wire_name
 from zmqcluster.support.lazy_imports import resolved
 

@@ -16,7 +16,7 @@ from typing import Any
 from zmqcluster.errors import EncodeError
 from zmqcluster.native.base_values import as_base, lost_content
 from zmqcluster.native.message_types import MESSAGE_TYPES, can_register, is_mapped
-from zmqcluster.native.shapes.custom_shape import hook_advice
+from zmqcluster.native.shapes.library_shape import hook_advice
 
 ROOT = "message"
 STEPS_MAX = 16  # a message that contains itself has an endless path

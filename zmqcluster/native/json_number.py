@@ -8,8 +8,7 @@ import math
 from decimal import Decimal
 from typing import Self
 
-from zmqcluster.native.shapes.custom_shape import ENCODED
-from zmqcluster.native.shapes.library_shape import LibraryShape
+from zmqcluster.native.shapes.library_shape import ENCODED, LibraryShape
 
 NUMBER_TAG = "json.number"
 SHORT_MAX = 15  # a float holds this many digits

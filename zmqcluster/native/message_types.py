@@ -16,21 +16,19 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.native.annotations import Scope, local_names, signature
 from zmqcluster.native.extension_types import TO_PAYLOAD
 from zmqcluster.native.json_number import NUMBER_SHAPE, NUMBER_TAG, Number
-from zmqcluster.native.shapes.custom_shape import CustomShape, hook_advice
-from zmqcluster.native.shapes.dataclass_shape import DataclassShape
 from zmqcluster.native.shapes.library_shape import (
     COLLECTIONS,
     EMPTY_WHEN_CALLED,
     FACTORIES,
+    CustomShape,
     FrozenDictShape,
+    hook_advice,
     library_shape,
 )
 from zmqcluster.native.shapes.model_shape import ModelShape, is_model
 from zmqcluster.native.shapes.numpy_shapes import numpy_classes, numpy_shape
-from zmqcluster.native.shapes.record_fields import has_fields
-from zmqcluster.native.shapes.record_shapes import record_shape
+from zmqcluster.native.shapes.record_shapes import DataclassShape, TupleShape, has_fields, record_shape
 from zmqcluster.native.shapes.shape import FieldError, Shape
-from zmqcluster.native.shapes.tuple_shape import TupleShape
 from zmqcluster.native.wire_names import wire_name
 from zmqcluster.support.frozen import frozen, has_deferred_init
 

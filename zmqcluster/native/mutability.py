@@ -9,9 +9,9 @@ from enum import Enum, IntEnum
 from typing import Any
 
 from zmqcluster.native.message_types import MESSAGE_TYPES
-from zmqcluster.native.shapes.custom_shape import CustomShape
+from zmqcluster.native.shapes.library_shape import CustomShape
 from zmqcluster.native.shapes.model_shape import is_model
-from zmqcluster.native.shapes.record_fields import is_attrs, is_struct
+from zmqcluster.native.shapes.record_shapes import is_attrs, is_struct
 
 
 class Mutability(IntEnum):

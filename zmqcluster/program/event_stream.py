@@ -18,7 +18,7 @@ from typing import Any, Self
 from uuid import UUID
 
 from zmqcluster.errors import NoMember, PositionError, UsageError
-from zmqcluster.native.shapes.record_fields import has_fields, record_fields
+from zmqcluster.native.shapes.record_shapes import has_fields, record_fields
 from zmqcluster.otp.streams.resumable import ON_FOLLOW, ResumableReader, ResumePosition
 from zmqcluster.program.iteration import Iteration
 from zmqcluster.program.web_server import CHECK_S, ServerShutdown, WaitingClient, is_hypercorn_wsgi

@@ -24,7 +24,7 @@ lazy import pydantic
 
 from zmqcluster.native.notes import warn_once
 from zmqcluster.native.shapes.model_shape import is_model
-from zmqcluster.native.shapes.record_fields import has_fields
+from zmqcluster.native.shapes.record_shapes import has_fields
 from zmqcluster.values.converter import Converter, Misfit, Plan
 from zmqcluster.values.hint import Hint
 from zmqcluster.values.plain import opened, plain_copy

@@ -1,7 +1,7 @@
 """Values whose classes this program may lack.
 
 The *plain form* of an object is a dict. That of a member of an enum is the int, the float or the str that it equals, if
-the payload has that (see native/encoding/enum_values.pxi), and otherwise its name.
+the payload has that (see native/encoding/payloads.pxi), and otherwise its name.
 """
 
 from collections.abc import Mapping
@@ -19,14 +19,13 @@ from zmqcluster.native.codec import decode, find_decodable, split_parts, split_v
 from zmqcluster.native.declarations import declare_received
 from zmqcluster.native.json_number import NUMBER_TAG, Number
 from zmqcluster.native.message_types import MESSAGE_TYPES_BY_TAG
-from zmqcluster.native.shapes.base64_fields import BASE64, in_base64
-from zmqcluster.native.shapes.custom_shape import ENCODED
-from zmqcluster.native.shapes.library_shape import COLLECTIONS, SECRET
+from zmqcluster.native.shapes.library_shape import COLLECTIONS, ENCODED, SECRET
+from zmqcluster.native.shapes.model_shape import BASE64, in_base64
 from zmqcluster.native.shapes.numpy_shapes import NUMPY_PREFIX
 from zmqcluster.native.shapes.shape import EXCLUDED, MISSING, STRUCT_TAG
 from zmqcluster.support.constants import DEPTH_MAX, MASK
 
-Content = bytes | memoryview  # the arrays in a memoryview are not copied: see native/encoding/array_views.pxi
+Content = bytes | memoryview  # the arrays in a memoryview are not copied: see native/encoding/arrays.pxi
 
 CLASS = "$class"  # the key under which the commands print the tag of an object
 HEADER_BYTES = {0xC7: 3, 0xC8: 4, 0xC9: 6}  # of extensions, with their type

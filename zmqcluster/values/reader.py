@@ -12,8 +12,7 @@ from zmqcluster.native.declarations import declare_received
 from zmqcluster.native.extension_types import TO_PAYLOAD
 from zmqcluster.native.message_types import MESSAGE_TYPES, STR_TYPES, can_register
 from zmqcluster.native.pandas_scalars import is_pandas_scalar
-from zmqcluster.native.shapes.custom_shape import hook_advice
-from zmqcluster.native.shapes.library_shape import COLLECTIONS, LibraryShape, library_shape
+from zmqcluster.native.shapes.library_shape import COLLECTIONS, LibraryShape, hook_advice, library_shape
 from zmqcluster.support.constants import DEPTH_MAX
 from zmqcluster.values.containers import SEQUENCES, MappingConverter, SequenceConverter, TypedDictConverter
 from zmqcluster.values.converter import Converter, Making

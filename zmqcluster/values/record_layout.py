@@ -7,7 +7,7 @@ from typing import Any, cast
 
 from zmqcluster.native.annotations import local_names, scope_of
 from zmqcluster.native.shapes.model_shape import is_model
-from zmqcluster.native.shapes.record_fields import has_fields, init_name, is_attrs, is_struct, record_fields
+from zmqcluster.native.shapes.record_shapes import has_fields, init_name, is_attrs, is_struct, record_fields
 from zmqcluster.values.converter import Misfit
 from zmqcluster.values.hint import Hint, field_hints
 from zmqcluster.values.parsers import (

@@ -13,9 +13,9 @@ from zmqcluster.native.codec import RecordCheck, TypeCheck
 from zmqcluster.native.declarations import find_by_tag
 from zmqcluster.native.message_types import MESSAGE_TYPES, MESSAGE_TYPES_BY_TAG
 from zmqcluster.native.notes import warn_once
-from zmqcluster.native.shapes.custom_shape import CustomShape
+from zmqcluster.native.shapes.library_shape import CustomShape
 from zmqcluster.native.shapes.model_shape import is_model
-from zmqcluster.native.shapes.record_fields import construct, is_struct
+from zmqcluster.native.shapes.record_shapes import construct, is_struct
 from zmqcluster.native.shapes.shape import MISSING
 from zmqcluster.values.containers import by_name
 from zmqcluster.values.converter import AnnotationReader, Converter, Making, Misfit, Plan

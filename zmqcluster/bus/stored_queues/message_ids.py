@@ -23,7 +23,7 @@ from zmqcluster.bus.values import encode_value
 from zmqcluster.core import split_enum_values
 from zmqcluster.errors import ConfigError, DecodeError, EncodeError, KeyReused
 from zmqcluster.native.shapes.model_shape import UNSET, generated_fields
-from zmqcluster.native.shapes.record_fields import has_fields, record_fields
+from zmqcluster.native.shapes.record_shapes import has_fields, record_fields
 from zmqcluster.runtime.computing import NamedWork
 from zmqcluster.stores.queues.appending import EarlierMessage
 from zmqcluster.stores.queues.records import ORIGIN_HEADER, NewMessage

@@ -45,7 +45,7 @@ from zmqcluster.errors import EncodeError
 from zmqcluster.native.declarations import without_undeclared
 from zmqcluster.native.message_types import MESSAGE_TYPES
 from zmqcluster.native.newer_types import refuses_field_classes, without_newer_types
-from zmqcluster.native.shapes.custom_shape import CustomShape
+from zmqcluster.native.shapes.library_shape import CustomShape
 from zmqcluster.runtime.introspection import bytecode_of
 from zmqcluster.support.lazy_imports import lazy_packages_of_program
 

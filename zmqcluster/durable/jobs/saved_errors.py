@@ -49,7 +49,7 @@ from zmqcluster.durable.rows.stored_format import encode_value
 from zmqcluster.errors import DecodeError, EncodeError
 from zmqcluster.native.codec import decode_stored
 from zmqcluster.native.declarations import without_undeclared
-from zmqcluster.native.shapes.record_fields import has_fields, record_fields
+from zmqcluster.native.shapes.record_shapes import has_fields, record_fields
 from zmqcluster.native.wire_names import imported_module, present_module, wire_name
 from zmqcluster.support.constants import MASK
 from zmqcluster.support.lazy_imports import find_lazily_imported

@@ -27,7 +27,7 @@ from zmqcluster.core import encode, hash64
 from zmqcluster.durable.jobs.fingerprints import PLAIN, fingerprint
 from zmqcluster.errors import EncodeError
 from zmqcluster.native.shapes.model_shape import is_model
-from zmqcluster.native.shapes.record_fields import has_fields, record_fields
+from zmqcluster.native.shapes.record_shapes import has_fields, record_fields
 
 CLASSES_MAX = 1024
 UNSET = object()  # stands for a field without a value, or a missing key

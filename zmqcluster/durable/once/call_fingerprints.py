@@ -42,10 +42,9 @@ from zmqcluster.errors import EncodeError
 from zmqcluster.native.annotations import signature
 from zmqcluster.native.message_types import MESSAGE_TYPES
 from zmqcluster.native.newer_types import fingerprinting, without_field_classes
-from zmqcluster.native.shapes.custom_shape import CustomShape
-from zmqcluster.native.shapes.library_shape import library_shape
+from zmqcluster.native.shapes.library_shape import CustomShape, library_shape
 from zmqcluster.native.shapes.model_shape import generated_fields, is_model
-from zmqcluster.native.shapes.record_fields import has_fields, record_fields
+from zmqcluster.native.shapes.record_shapes import has_fields, record_fields
 from zmqcluster.native.shapes.shape import Shape
 
 PLAIN = frozenset((type(None), int, str, bytes))  # their values are their own normal forms

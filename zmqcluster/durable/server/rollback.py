@@ -50,7 +50,7 @@ from zmqcluster.durable.state.state_writer import NODE_WORKERS
 from zmqcluster.errors import ClusterError, UsageError
 from zmqcluster.exits import Crashed
 from zmqcluster.native.shapes.model_shape import is_model
-from zmqcluster.native.shapes.record_fields import has_fields
+from zmqcluster.native.shapes.record_shapes import has_fields
 from zmqcluster.otp.server.callbacks import maybe_await
 from zmqcluster.otp.server.server_classes import attributes_of, set_attributes
 from zmqcluster.otp.server.start import VIA

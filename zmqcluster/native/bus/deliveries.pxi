@@ -103,7 +103,7 @@ cdef inline uint64_t wall_clock_ns() noexcept:
 #    payload    0xc1 | u16 length | a map of texts | value           or the value alone
 #
 # A subscription's reader decodes them. They are cut off for mailboxes and tools.
-# One header is the codec's, and the program does not see it: see native/encoding/enum_values.pxi. It is the only one
+# One header is the codec's, and the program does not see it: see native/encoding/payloads.pxi. It is the only one
 # that the arguments and results of services have.
 # Rule: a payload whose headers leave no value counts as a value, which nobody can decode.
 

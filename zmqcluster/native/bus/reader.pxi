@@ -17,7 +17,7 @@ cdef class BaseDecoder:
     """
     cdef object check
     cdef public bint expects_unknown    # the codec has refused the last payload, and a refusal is slow
-    cdef public bint makes_views        # its arrays are read-only: see encoding/array_views.pxi
+    cdef public bint makes_views        # its arrays are read-only: see encoding/arrays.pxi
     cdef public bint reads_results      # of services, which have no class that is only served: see declarations.py
     cdef public object for_sender       # None, or it returns the decoder to use, given the scheduler and a node's name
 

@@ -58,7 +58,7 @@ def encode_noted(value):
 cpdef encode_declaring(value):
     """Return ``value`` as the payload of a Bus, and declare each class in it that is not declared yet.
 
-    The payload has all notes, and begins with a header if it needs one: see enum_values.pxi.
+    The payload has all notes, and begins with a header if it needs one: see payloads.pxi.
     """
     cdef PyObject* outer_entries = begin_enum_entries()
     try:

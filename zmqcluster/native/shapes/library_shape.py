@@ -1,4 +1,4 @@
-"""Shapes of classes of the standard library and of pydantic that have no fields: a deque, a path, a URL, a secret."""
+"""Shapes of classes without fields: a deque, a path, a URL, a secret, or a class with an encoding of its own."""
 
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque
@@ -8,11 +8,12 @@ from typing import Any
 
 from zmqcluster.errors import EncodeError
 from zmqcluster.native.newer_types import is_fingerprinting
-from zmqcluster.native.shapes.shape import Shape
+from zmqcluster.native.shapes.shape import FieldError, Shape
 from zmqcluster.support.private_names import changed_in
 
 COLLECTIONS = (Counter, OrderedDict, defaultdict, deque)  # need no declaration
 EMPTY_WHEN_CALLED = (bool, int, float, str, bytes, list, tuple, dict, set, frozenset, *COLLECTIONS)
+ENCODED = "$encoded"  # the name of the only part of a CustomShape, which no field can have
 FROZEN = "#frozen"  # this OrderedDict stands for a frozendict
 SECRET = "secret_value"  # the name of the part that tools do not show
 # What a defaultdict may call, by name. Declared classes are added with their tags.
@@ -135,3 +136,42 @@ _KNOWN: dict[str, Recipe] = {
     "pydantic.NameEmail": (("name", "email"), lambda value: (value.name, value.email), _call),
     "pydantic.ByteSize": (("bytes",), lambda value: (int(value),), _call),
 }
+
+
+# --- a class with ``message(cls, encode=, decode=)``, whose only part is what ``encode`` returns
+
+
+def hook_advice(cls: type[Any]) -> str:
+    return f"register it with zc.message({cls.__name__}, encode=..., decode=...)"
+
+
+class CustomShape(Shape):
+    is_newer = True
+
+    def __init__(self, cls: type[Any], encode: Callable[[Any], object], decode: Callable[[Any], object]) -> None:
+        super().__init__(cls, (ENCODED,))
+        self._encode = encode
+        self._decode = decode
+
+    def values(self, value: Any) -> Sequence[object]:
+        function = f"the encode function of {self.cls.__qualname__}"
+        try:
+            encoded = self._encode(value)
+        except Exception as error:
+            raise EncodeError("message", f"{function} raised {error!r:.300}") from error
+        if type(encoded) is self.cls:
+            raise EncodeError("message", f"{function} must return another type, such as bytes")
+        return (encoded,)
+
+    def missing(self, name: str) -> FieldError:
+        return FieldError(f"{self.cls.__qualname__} has a decode function, but this value was encoded by its fields")
+
+    def assemble(self, fields: dict[str, Any], others: dict[str, Any], must_derive: bool) -> Any:
+        function = f"the decode function of {self.cls.__qualname__}"
+        try:
+            value = self._decode(fields[ENCODED])
+        except Exception as error:
+            raise FieldError(f"{function} raised {type(error).__name__}") from error
+        if not isinstance(value, self.cls):
+            raise FieldError(f"{function} returned a {type(value).__name__}")
+        return value

@@ -10,7 +10,7 @@ from typing import Any, cast
 
 from zmqcluster.durable.rows.saved_rows import SavedLog, SavedTable, states
 from zmqcluster.errors import ConfigError
-from zmqcluster.native.shapes.record_fields import has_fields, record_fields
+from zmqcluster.native.shapes.record_shapes import has_fields, record_fields
 from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.stores.store import Key
 from zmqcluster.testing.scenario_run import CALLER, NEVER_MS, NotDone, ScenarioRun, check_scenario

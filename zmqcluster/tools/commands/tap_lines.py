@@ -55,7 +55,7 @@ class TappedBroadcast:
     topic: str
     publisher: str
     payload: bytes
-    enum_values: str | None = None  # the header of native/encoding/enum_values.pxi
+    enum_values: str | None = None  # the header of native/encoding/payloads.pxi
 
 
 @dataclass(slots=True)

@@ -11,7 +11,7 @@ from typing import Any
 
 from zmqcluster.errors import DecodeError
 from zmqcluster.native.annotations import signature
-from zmqcluster.native.shapes.custom_shape import ENCODED
+from zmqcluster.native.shapes.library_shape import ENCODED
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.support.constants import MASK
 from zmqcluster.support.secret_text import is_secret_name, masked_text
