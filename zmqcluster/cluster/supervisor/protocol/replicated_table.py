@@ -5,7 +5,7 @@
 
 Invariant: tables with equal buckets hold equal records of children that have not ended. The record of an ended child is
 a tombstone: it is kept for ``TOMBSTONE_MS``, to supersede late records of its life. It is in no bucket, so replicas may
-drop it at different times. ``absent_members`` handles the stale records of a member that was unreachable for longer.
+drop it at different times. ``AbsentMembers`` handles the stale records of a member that was unreachable for longer.
 
 Wall clocks differ by seconds, so ``next_created_ms`` and ``next_end_ms`` date a new life or end by the clock, but after
 every known event that it must follow. Source: hybrid logical clocks, in whole milliseconds. A time moves ahead of the
