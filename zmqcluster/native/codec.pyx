@@ -145,10 +145,8 @@ cdef extern from *:
         return Py_Ellipsis;
     }
     static inline int zc_set_field(PyObject *value, PyObject *place, PyObject *part) {
-        int result = zc_is_slot(place) ? PyMember_SetOne((char *)value, ((PyMemberDescrObject *)place)->d_member, part)
+        return zc_is_slot(place) ? PyMember_SetOne((char *)value, ((PyMemberDescrObject *)place)->d_member, part)
             : PyObject_GenericSetAttr(value, place, part);
-        Py_DECREF(part);
-        return result;
     }
     static inline int zc_set_pair(PyObject *pairs, PyObject *key, PyObject *part) {
         int result = PyDict_SetItem(pairs, key, part);
@@ -204,6 +202,7 @@ cdef extern from *:
     size_t bytes_size "PyBytes_GET_SIZE"(PyObject* content) noexcept
     const char* bytes_at "PyBytes_AS_STRING"(PyObject* content) noexcept
     Py_ssize_t dict_size "PyDict_GET_SIZE"(PyObject* pairs) noexcept
+    int set_field "zc_set_field"(object value, PyObject* place, PyObject* part) except -1
     PyObject* Py_Ellipsis
     PyObject* Py_None
     # Each of these returns a new reference, or an immortal object ...
@@ -212,10 +211,8 @@ cdef extern from *:
     PyObject* repeated_text "zc_repeated_text"(const char* at, size_t size, PyObject* texts, size_t index) except NULL
     # ... which one of these takes over.
     object taken "(PyObject *)"(PyObject* part)
-    void drop "Py_DECREF"(PyObject* part) noexcept
     void set_element "PyList_SET_ITEM"(object elements, Py_ssize_t index, PyObject* part) noexcept
     void set_tuple_item "PyTuple_SET_ITEM"(object items, Py_ssize_t index, PyObject* part) noexcept
-    int set_field "zc_set_field"(object value, PyObject* place, PyObject* part) except -1
     int set_pair "zc_set_pair"(object pairs, PyObject* key, PyObject* part) except -1
 
 cdef enum:

@@ -196,13 +196,12 @@ cdef inline object get_record(Cursor* fields, CompiledType compiled, int depth, 
     It is set to NULL if one of those does not accept its field.
     """
     cdef PyObject* places = <PyObject*>compiled.places
-    cdef PyObject* part
     cdef Py_ssize_t i
     record = new_object(<PyTypeObject*>compiled.cls)
     for i in range(tuple_size(places)):
-        part = get_field(fields, compiled, i, depth)
-        set_field(record, tuple_item(places, i), part)
-        if checks[0] != NULL and not accepts(tuple_item(checks[0], i), part, depth):
+        part = taken(get_field(fields, compiled, i, depth))  # the class may have got a property, which drops it
+        set_field(record, tuple_item(places, i), <PyObject*>part)
+        if checks[0] != NULL and not accepts(tuple_item(checks[0], i), <PyObject*>part, depth):
             checks[0] = NULL
     return record
 

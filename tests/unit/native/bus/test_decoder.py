@@ -166,3 +166,11 @@ def test_a_record_with_a_finalizer_is_made_only_of_complete_fields() -> None:
     decoder = after(Finalized("boiler"))
     assert outcome(decoder, encode_value(Finalized("boiler")).replace(b"boiler", b"boile\xff")).startswith("error")
     assert {} not in finalized
+
+
+def test_a_learned_record_may_get_a_property_that_drops_its_value() -> None:
+    cls = make_dataclass("Shelf", [("labels", list[str])])
+    labels = ["bolt" * 10, "nut" * 20]
+    decoder, payload = after(cls(labels)), encode_value(cls(labels))
+    cls.labels = property(lambda shelf: shelf.kept, lambda shelf, given: vars(shelf).update(kept=tuple(given)))
+    assert decoder.decode(payload).labels == tuple(labels)
