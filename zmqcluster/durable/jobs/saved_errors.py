@@ -34,6 +34,7 @@ import json
 import logging
 import re
 import sys
+from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum, EnumType
@@ -450,9 +451,9 @@ def has_secret(value: Any) -> bool:
         value = value._asdict()
     elif hasattr(value, "__pydantic_fields_set__"):
         value = vars(value)
-    if isinstance(value, dict):
+    if isinstance(value, dict | frozendict):
         return any(is_secret(name, part) or has_secret(part) for name, part in value.items())
-    if isinstance(value, list | tuple | set | frozenset):
+    if isinstance(value, list | tuple | set | frozenset | deque):
         return any(map(has_secret, value))
     if isinstance(value, int):
         return False

@@ -7,7 +7,8 @@ import sys
 import threading
 import traceback
 import urllib.error
-from dataclasses import dataclass
+from collections import deque
+from dataclasses import dataclass, field
 from email import message_from_string
 from enum import Enum
 from functools import cache
@@ -247,6 +248,17 @@ def test_an_own_exception_loses_credentials_and_those_of_a_library():
     error.__cause__ = httpx.InvalidURL(f"https://bank.test/?appid={SECRET}")
     error.reason = urllib.error.URLError("gone", f"https://bank.test/?appid={SECRET}")
     assert SECRET.encode() not in encode_error(error, Payer)
+
+
+@zc.message
+@dataclass
+class BankAccess:
+    password: str = field(repr=False)
+
+
+@pytest.mark.parametrize("collect", [lambda access: frozendict(main=access), lambda access: deque([access])])
+def test_the_error_of_a_library_loses_a_secret_within_a_collection(collect):
+    assert SECRET.encode() not in encode_error(SdkError(banks=collect(BankAccess(SECRET))))
 
 
 def test_a_record_of_0_2_is_read():
