@@ -191,9 +191,11 @@ class TypedDictConverter(Converter):
         self._required = {name for name in required if "NotRequired[" not in str(hints[name].annotation)}
 
     def convert(self, value: Any) -> Any:
-        value = opened(value)
+        value = opened_collection(value)
         if type(value) is SentObject:
             value = value.fields()
+        elif type(value) is frozendict:
+            value = dict(value)
         if not isinstance(value, dict):
             raise self.wrong(value, "a JSON object")
         if missing := self._required - set(map(plain, value)):
@@ -207,7 +209,7 @@ class TypedDictConverter(Converter):
         return KeysCheck(self._fields, self._required), self._fields.values()
 
     def has_parts(self, outer: Any) -> bool:
-        return isinstance(outer, dict) and self._required <= set(map(plain, outer))
+        return isinstance(outer, dict | frozendict) and self._required <= set(map(plain, outer))
 
     def prepare_parts(self, outer: Any, plan: Plan | None) -> Any:
         given = by_name(outer)

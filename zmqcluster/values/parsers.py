@@ -158,7 +158,7 @@ def validators_in(metadata: Sequence[Any]) -> list[Any]:
 def _items(value: Any) -> list[Any]:
     """Return the items of a collection, or else the value itself."""
     value = opened(value)
-    if isinstance(value, dict):
+    if isinstance(value, dict | frozendict):
         value = list(value.values())
     return list(map(opened, value)) if isinstance(value, list | tuple | set | frozenset) else [value]
 

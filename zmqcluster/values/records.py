@@ -145,7 +145,7 @@ class RecordConverter(Converter):
 
     def _constructed(self, outer: Any) -> Any:
         layout = self._layout
-        is_dict = isinstance(outer, dict)
+        is_dict = isinstance(outer, dict | frozendict)
         if not is_dict:
             names = layout.positions or []
             if len(outer) > len(names):
@@ -238,7 +238,7 @@ class RecordConverter(Converter):
             return self._inputs["root"].has_parts(outer) or _wrapped_root(outer) is not MISSING
         if layout.positions is not None and type(outer) in (list, tuple):
             return True
-        return self._has_fields and isinstance(outer, dict)
+        return self._has_fields and isinstance(outer, dict | frozendict)
 
     def prepare(self, value: Any, plan: Plan) -> Any:
         if self.cls in type(value).__mro__:  # a parser does not look into an object
@@ -285,7 +285,7 @@ class RecordConverter(Converter):
 
     def prepare_parts(self, outer: Any, plan: Plan) -> Any:
         layout = self._layout
-        if not isinstance(outer, dict):
+        if not isinstance(outer, dict | frozendict):
             names = [*(layout.positions or ()), *[""] * len(outer)]
             return type(outer)(self._prepared(name, part, plan) for name, part in zip(names, outer, strict=False))
         given = layout.uncrossed(by_name(outer))

@@ -4,11 +4,13 @@ from collections import OrderedDict
 from collections.abc import Mapping, MutableMapping
 from dataclasses import dataclass
 from decimal import Decimal
+from typing import TypedDict
 
 import pytest
 
 from zmqcluster.bus.values import Decoder, encode_value
 from zmqcluster.cluster.shared_keys import check_shared_key
+from zmqcluster.durable.indexes.definition import json_of
 from zmqcluster.durable.jobs.fingerprints import fingerprint, full_fingerprint
 from zmqcluster.errors import ConfigError, DecodeError
 from zmqcluster.native.codec import decode, decode_stored, encode, encode_stored
@@ -19,6 +21,10 @@ PRICES = frozendict(silver=2, gold=1)
 @dataclass(frozen=True)
 class Prices:
     by_metal: frozendict[str, Decimal]
+
+
+class Metals(TypedDict, total=False):
+    gold: Decimal
 
 
 @pytest.mark.parametrize("value", [PRICES, frozendict(), {PRICES: [frozendict(inner=PRICES)]}, OrderedDict(PRICES)])
@@ -40,6 +46,8 @@ def test_without_its_fact_it_is_an_ordered_dict():
         (MutableMapping[str, int], PRICES, dict(PRICES)),
         (Mapping[str, Decimal], frozendict(gold=1), frozendict(gold=Decimal(1))),
         (Prices, Prices(frozendict(gold=1)), Prices(frozendict(gold=Decimal(1)))),
+        (Metals, frozendict(gold=1), {"gold": Decimal(1)}),
+        (Prices, frozendict(by_metal={"gold": 1}), Prices(frozendict(gold=Decimal(1)))),
         (Prices, {"by_metal": {"gold": "1"}}, Prices(frozendict(gold=Decimal(1)))),
     ],
 )
@@ -55,6 +63,10 @@ def test_its_items_are_checked():
 @pytest.mark.parametrize("fingerprint_of", [fingerprint, full_fingerprint])
 def test_the_fingerprint_of_a_step_still_leaves_it_out(fingerprint_of):
     assert fingerprint_of((PRICES,)) == fingerprint_of((object(),))
+
+
+def test_a_column_holds_it_as_a_dict():
+    assert json_of(PRICES) == json_of(dict(PRICES))
 
 
 def test_it_is_no_cluster_wide_key():

@@ -347,7 +347,7 @@ def json_of(value: Any) -> str:
         return float.__repr__(value) if math.isfinite(value) else f'"{Decimal(value)}"'
     if isinstance(value, list | tuple):
         return f"[{','.join(map(json_of, value))}]"
-    if isinstance(value, dict):
+    if isinstance(value, dict | frozendict):
         return "{" + ",".join([f"{_json_of_key(key)}:{json_of(each)}" for key, each in value.items()]) + "}"
     return f'"{_text_of(value)}"'
 

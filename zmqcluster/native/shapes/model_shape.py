@@ -192,7 +192,7 @@ def in_base64(value: Any, format_name: str) -> Any:
     """Return the plain value of such a field with each of its texts encoded."""
     if isinstance(value, str):
         return ENCODERS[format_name](value.encode()).decode()
-    if isinstance(value, dict):
+    if isinstance(value, dict | frozendict):
         return {key: in_base64(part, format_name) for key, part in value.items()}
     if isinstance(value, list | tuple | set | frozenset):
         return [in_base64(part, format_name) for part in value]

@@ -271,7 +271,7 @@ def values_within(values: Iterable[Any]) -> Iterator[Any]:
 
 
 def _parts(value: Any) -> Iterable[Any]:
-    if isinstance(value, dict):
+    if isinstance(value, dict | frozendict):
         return chain(value, value.values())
     if isinstance(value, list | tuple | set | frozenset | deque):
         return value
