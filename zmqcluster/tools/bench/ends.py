@@ -83,6 +83,7 @@ class OtherEnd:
         self.sender_address = sender_address
         self._bus = bus
         self._prefix = ""
+        self._has_gone = False
 
     def meet(self, schema: str | None) -> str | None:
         """Wait for the other end, and return its warning of a busy host. ``schema`` is that of a stored queue."""
@@ -95,14 +96,16 @@ class OtherEnd:
             self._request("start", vars(role))
             yield self._ask
         finally:
-            with suppress(ClusterError):  # an end that cannot be reached stops its programs itself
-                self._request("stop")
+            if not self._has_gone:
+                with suppress(ClusterError):  # an end that cannot be reached stops its programs itself
+                    self._request("stop")
 
     def _request(self, name: str, *arguments: object) -> Any:
         timeout_s = 2 * SILENCE_S_MAX if arguments else ANSWER_S_MAX
         try:
             return self._bus.request(f"{self._prefix}.{name}", *arguments, timeout_s=timeout_s)
         except NoMember:
+            self._has_gone = True
             raise UsageError("the other end has stopped, or cannot be reached any more") from None
 
     def _ask(self, count: float, times_count: float) -> list[BenchReport]:
