@@ -6,12 +6,14 @@ import inspect
 import re
 import subprocess
 import sys
+import typing
 from pathlib import Path
 from types import ModuleType
 
 import pytest
 
 import zmqcluster
+import zmqcluster.testing
 from tests.support.repository.layers import group_of
 from zmqcluster import errors, exits
 
@@ -129,6 +131,30 @@ def test_every_exported_function_and_class_says_what_it_is() -> None:
 def test_every_exported_function_has_a_signature(name: str) -> None:
     """A compiled function may have none, and then ``signature`` raises ValueError."""
     assert inspect.signature(getattr(zmqcluster, name))
+
+
+def public_callables(owner: object) -> list[object]:
+    """Return the package's functions and classes in a module or a class, and those inside them."""
+    if inspect.ismodule(owner):
+        members = [getattr(owner, name) for name in getattr(owner, "__all__", dir(owner)) if not name.startswith("_")]
+        members = [each for each in members if not inspect.ismodule(each) or owner is zmqcluster]
+    else:
+        members = [each for name, each in inspect.getmembers(owner) if name.endswith("__") or not name.startswith("_")]
+        members = [getattr(each, "fget", each) for each in members if not inspect.isclass(each)]
+    ours = [each for each in members if str(getattr(each, "__module__", "")).startswith("zmqcluster")]
+    owners = [each for each in members if inspect.ismodule(each)] + [each for each in ours if inspect.isclass(each)]
+    return ours + [each for inner in owners for each in public_callables(inner)]
+
+
+def test_public_annotations_can_be_evaluated() -> None:
+    """A name that is imported only for type checkers would make ``inspect.signature`` raise NameError."""
+    found = public_callables(zmqcluster) + public_callables(zmqcluster.testing)
+    assert zmqcluster.Bus.publish in found and zmqcluster.erpc.call in found
+    for each in found:
+        if inspect.isroutine(each):
+            inspect.signature(each)
+        if inspect.isroutine(each) or inspect.isclass(each):
+            typing.get_type_hints(each)
 
 
 @pytest.mark.parametrize("stub", STUBS)
