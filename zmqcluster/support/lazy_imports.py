@@ -35,6 +35,16 @@ RARE = (
 _counts_when_complete = (0, 0)
 
 
+def _check_filter() -> None:
+    """Raise ImportError if the program makes our lazy imports eager. Some are cyclic, and some need an extra."""
+    is_lazy = sys.get_lazy_imports_filter()
+    if is_lazy and not (is_lazy(PACKAGE, DURABLE_PACKAGE, None) and is_lazy(PACKAGE, "psycopg", None)):
+        raise ImportError(
+            "zmqcluster needs its own lazy imports, but the function given to sys.set_lazy_imports_filter refuses "
+            "them. Let that function return True whenever the importing module's name starts with 'zmqcluster'"
+        )
+
+
 def is_durable(module: str) -> bool:
     """Return whether the module with this name belongs to durable workers."""
     return _is_within(module, DURABLE_PACKAGE)
@@ -138,3 +148,6 @@ def _import_inner_modules(is_wanted: Callable[[str], bool]) -> None:
 
 def _is_within(module: str, *packages: str) -> bool:
     return any(module == package or module.startswith(f"{package}.") for package in packages)
+
+
+_check_filter()  # the core imports this module before the package declares its lazy names

@@ -171,3 +171,17 @@ def test_release_of_jobs_covers_a_module_before_and_after_its_first_use(run, tmp
     assert run(source, "used") == before
     (tmp_path / "models.py").write_text("")
     assert run(source) != before
+
+
+@pytest.mark.parametrize(
+    ("condition", "is_refused"),
+    [
+        ("imported.startswith('shop')", True),
+        ("imported.startswith('zmqcluster')", True),
+        ("importer.startswith('zmqcluster')", False),
+    ],
+)
+def test_filter_that_makes_the_imports_of_the_package_eager_is_named(condition, is_refused):
+    source = f"import sys; sys.set_lazy_imports_filter(lambda importer, imported, _: {condition}); import zmqcluster"
+    ended = subprocess.run([sys.executable, "-c", source], capture_output=True, text=True, timeout=60)
+    assert (ended.returncode != 0) == ("needs its own lazy imports" in ended.stderr) == is_refused
