@@ -1,4 +1,4 @@
-"""PyInstaller's hook. PyInstaller reads only bytecode, so it misses the imports of compiled modules, and lazy ones."""
+"""PyInstaller's hook. PyInstaller reads only bytecode, so it misses the imports of compiled modules."""
 
 import re
 from collections.abc import Iterator
