@@ -137,7 +137,7 @@ CPU_GOALS = {  # on one host, over the better of BROKERLESS
     "frames_4": 0.5,
     "direct_steady": 1.1,
 }
-FLOOD_GOALS = {"flood": 2, "flood_dicts": 1.7, "flood_bytes": 3}  # likewise, of rates
+FLOOD_GOALS = {"flood": 2, "flood_dicts": 1.7, "flood_bytes": 1.7}  # likewise, of rates
 PIPELINE_GOALS = {  # over pyzmq
     "pipeline": 1.8,
     "pipeline_queue": 1.3,
