@@ -38,7 +38,7 @@ socket.gethostname = lambda: "localhost"
 with zc.Bus("site", topologies=[zc.Multicast()]) as bus:
     bus.publish("news", "from a script")
 """
-IMPATIENT = "from zmqcluster.runtime import isolation; isolation.WARNING_S = 0.5"
+IMPATIENT = "from zmqcluster.runtime import topologies; topologies.WARNING_S = 0.5"
 
 
 class Program:
@@ -144,7 +144,7 @@ def test_script_without_a_receiver_only_warns(site: Site) -> None:
 @pytest.mark.parametrize("is_killed", [False, True], ids=["cut off", "killed"])
 def test_close_names_a_receiver_that_was_lost_long_ago_unless_it_has_died(site: Site, is_killed: bool) -> None:
     """The publisher's neighbour on its own host says nothing about the other host."""
-    long_ago = "from zmqcluster.runtime.broadcasts import bus_close; bus_close.PATIENCE_S = 0"
+    long_ago = "from zmqcluster.runtime.broadcasts import stopping; stopping.PATIENCE_S = 0"
     publisher, receiver = site.start("a", setup=long_ago), site.start("b")
     expect_meeting(publisher, receiver)
     if is_killed:

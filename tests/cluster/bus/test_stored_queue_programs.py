@@ -18,10 +18,10 @@ MEMBER = """
 """
 # The close of a script waits only briefly for its connections, which may take longer on a busy machine.
 PATIENT = """
-    from zmqcluster.bus.lifecycle import closing
+    from zmqcluster.bus.lifecycle import attachment
     from zmqcluster.network.discovery import node_entries
     from zmqcluster.network.discovery.protocol import dial_plan
-    closing.OFFERS_S = 30
+    attachment.OFFERS_S = 30
     dial_plan.PATIENCE_MS = node_entries.SUSPENDED_MS = 30_000
 """
 PRODUCER = """
@@ -74,11 +74,11 @@ def test_short_script_wakes_a_member_that_connects_only_during_its_close(queues)
     await_value(queues.tasks, [])
     member.send_signal(signal.SIGSTOP)
     source = f"""
-        meet = closing.meet
+        meet = attachment.meet
         async def thaw_and_meet(*arguments):
             os.kill({member.pid}, {signal.SIGCONT})
             await meet(*arguments)
-        closing.meet = thaw_and_meet
+        attachment.meet = thaw_and_meet
         zc.Bus("f").enqueue("work", 1)
     """
     output(queues.start(PATIENT, source))

@@ -25,9 +25,9 @@ from chat import chats, cluster
 from django.http import HttpResponse, StreamingHttpResponse
 from django.urls import path
 from zmqcluster.program import web_server
-from zmqcluster.program.event_stream import bodies, response
+from zmqcluster.program import event_stream
 
-bodies.CHECK_S, web_server.GRACE_S_MIN, response.AGE_S_MAX = 0.05, 0, 0.5
+event_stream.CHECK_S, web_server.GRACE_S_MIN, event_stream.AGE_S_MAX = 0.05, 0, 0.5
 
 async def endless(key):
     try:

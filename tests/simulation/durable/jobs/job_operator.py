@@ -11,7 +11,6 @@ A slot without a running step counts as free, with one exception: see ``Ledger.k
 
 ``python -m tests.simulation.durable.jobs.job_operator 17`` runs one seed, and prints its trace.
 With ``0 500`` it runs that range.
-It runs on release 0.4.0 too, so it imports nothing newer.
 """
 
 from __future__ import annotations
@@ -35,13 +34,8 @@ from zmqcluster.durable.jobs.record import records_in
 from zmqcluster.durable.jobs.unstarted import cancel_unstarted, find_letter, unstarted_work
 from zmqcluster.stores.store import Key
 from zmqcluster.testing import SimulatedStore, Simulation
-
-if zc.__version__ == "0.4.0":  # a test runs this campaign on that release
-    from zmqcluster.commands import repair_letters  # noqa: I001  ruff does not know the old paths
-    from zmqcluster.dashboard import watch
-else:
-    from zmqcluster.tools.commands.workers import repair_letters
-    from zmqcluster.tools.dashboard import watch
+from zmqcluster.tools.commands.workers import repair_letters
+from zmqcluster.tools.dashboard import watch
 
 ACTIONS = ("scale_out", "scale_in", "cancel", "cancel_all", "retry", "rename_limits", "hold_jobs", "crash_loop")
 FURTHER_ACTIONS_COUNT = 2
@@ -431,8 +425,7 @@ class Operator:
 
 
 async def read_headline() -> str:
-    cluster_watch = getattr(watch, "ClusterWatch", None) or watch.Watch  # this campaign also runs on 0.4.0
-    async with aclosing(cluster_watch(zc.node()).views(4)) as views:
+    async with aclosing(watch.ClusterWatch(zc.node()).views(4)) as views:
         last = [view async for view in views][-1]
     return " ".join(map(str, last.sentences))
 

@@ -17,11 +17,7 @@ from typing import Any, NamedTuple
 
 import zmqcluster as zc
 from zmqcluster.testing import Simulation
-
-if zc.__version__ == "0.4.0":  # a test runs the campaign on that release
-    from zmqcluster.monitoring import inspect
-else:
-    from zmqcluster.tools.monitoring import inspect
+from zmqcluster.tools.monitoring import inspect
 
 KIND = "operated tenants"
 SLOTS = {"export": 6, "convert": 3, "sync": 3, "remind": math.inf}
