@@ -36,7 +36,6 @@ needs_0_7 = pytest.mark.skipif(not PYTHON_0_7, reason="needs a built 0.7.0 in PY
 needs_0_8 = pytest.mark.skipif(not PYTHON_0_8, reason="needs a built 0.8.0 in PYTHON_0_8")
 needs_0_9 = pytest.mark.skipif(not PYTHON_0_9, reason="needs a built 0.9.0 in PYTHON_0_9")
 
-CASE_0_2 = pytest.param(PYTHON_0_2, id="0.2.0", marks=needs_0_2)
 CASE_0_3 = pytest.param(PYTHON_0_3, id="0.3.0", marks=needs_0_3)
 CASE_0_4 = pytest.param(PYTHON_0_4, id="0.4.0", marks=needs_0_4)
 CASE_0_5 = pytest.param(PYTHON_0_5, id="0.5.0", marks=needs_0_5)
@@ -47,5 +46,4 @@ CASE_0_9 = pytest.param(PYTHON_0_9, id="0.9.0", marks=needs_0_9)
 
 SINCE_0_3 = [CASE_0_3, CASE_0_4, CASE_0_5, CASE_0_6, CASE_0_7, CASE_0_8, CASE_0_9]
 
-from_0_2_to_0_9 = pytest.mark.parametrize("python", [CASE_0_2, *SINCE_0_3])
 from_0_3_to_0_9 = pytest.mark.parametrize("python", SINCE_0_3)

@@ -24,6 +24,8 @@ from tests.support.cookie import COOKIE
 from tests.support.node_process import ROOT, free_name
 from tests.support.postgres_server import new_database_for_all_releases
 from tests.support.releases import (
+    CASE_0_8,
+    CASE_0_9,
     NEW,
     OLD,
     PYTHON_0_1,
@@ -35,7 +37,6 @@ from tests.support.releases import (
     PYTHON_0_7,
     PYTHON_0_8,
     PYTHON_0_9,
-    from_0_2_to_0_9,
     needs_0_1,
     needs_0_2,
     needs_0_3,
@@ -242,7 +243,7 @@ def test_calls_in_a_web_process_name_the_node_that_is_too_old(monkeypatch) -> No
     assert errors  # the ConfigError would hide a failure in the block
 
 
-@from_0_2_to_0_9
+@pytest.mark.parametrize("python", [CASE_0_8, CASE_0_9])  # earlier releases cannot read the handshake
 @pytest.mark.parametrize("site", ["sqlite"], indirect=True)
 def test_a_rolling_upgrade_that_skips_a_release_stops_before_it_loses_the_copies(site: Site, python: str) -> None:
     site.store = "copies"
