@@ -1,7 +1,7 @@
 """Converters of sequences, sets, mappings and TypedDicts."""
 
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Iterable, MutableMapping
+from collections.abc import Iterable, Mapping, MutableMapping
 from contextlib import suppress
 from operator import is_
 from typing import Any
@@ -19,7 +19,7 @@ SEQUENCES = (list, tuple, set, frozenset, deque)
 KEY = " has a key that"
 
 
-def by_name(value: dict[Any, Any]) -> dict[str, Any]:
+def by_name(value: Mapping[Any, Any]) -> dict[str, Any]:
     """Return the parts of a dict whose keys are the names of fields."""
     found = {}
     for key, part in value.items():

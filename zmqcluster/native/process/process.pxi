@@ -25,7 +25,7 @@ cdef enum ProcessFlag:              # see server_flags.pxi
     TRACED = 128                    # some of its messages have the context of a trace: see tracing.pxi
     HAS_STOPPER = 64                # its parent or its node told it to end, and kills it when the time is over
     LEASED = 256                    # it has asked for a strong name: see server_flags.pxi
-    DEPARTING = 512                 # extras.before_message is called before it takes a message: see native/durable/draining.pxi
+    DEPARTING = 512                 # extras.before_message is called before it takes a message: see draining.pxi
     IN_INIT = 1024                  # this and the next: only for a server with ``terminate``, see process_exit.pxi
     TERMINATING = 2048              # it runs ``terminate`` after a Stop or a crash
     OWES_TERMINATE = 16384          # it was stopped gracefully, and ``terminate`` has not begun

@@ -333,9 +333,9 @@ cdef int fail_caller(object process, object reason, object failed) except -1:
 #    Shutdown from its parent or node ──> handles the messages it has accepted ──> terminate ──> ends
 #                                         └── hurry_drain: ProcessExit in its handler ──┘
 #
-# ``terminate`` is the last part of the cleanup in process_exit.pxi, so the server keeps its names and takes no calls
-# meanwhile. It runs at most once, and only after ``init`` has returned. A durable server drains as in native/durable/draining.pxi. For
-# any other server, an Exit of its parent marks the end of the accepted messages.
+# ``terminate`` is the last part of the cleanup, so the server keeps its names and takes no calls
+# meanwhile. It runs at most once, and only after ``init`` has returned. A durable server drains as in draining.pxi.
+# For any other server, an Exit of its parent marks the end of the accepted messages.
 
 cdef inline bint has_terminate(Process process) noexcept:
     return process.behaviour is not None and process.behaviour.on_stop is not None
