@@ -451,7 +451,7 @@ def test_the_options_are_keyword_only(bus_class):
     parameters = inspect.signature(bus_class.publish).parameters
     assert list(parameters) == ["self", "topic", "value", "headers", "retain", "wait", "timeout_s", "queue"]
     assert parameters["wait"].kind is parameters["timeout_s"].kind is inspect.Parameter.KEYWORD_ONLY
-    with pytest.raises(TypeError, match="by keyword"):
+    with pytest.raises(TypeError, match="positional arguments"):
         assert bus_class(SCOPE).publish("t", 1, None, False, True)
 
 
