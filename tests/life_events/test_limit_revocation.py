@@ -142,7 +142,7 @@ def test_broken_backlog_lets_others_pass_and_runs_after_the_fix(shared, fault, w
     shared.expect(["good"], within_s)
     if fault == "raises":
         assert shared.ask(shared.listed, "interrupted") == [keys[0], *keys]
-        shared.run(100)
+        shared.run(120)  # until the pauses of both the waker and the limit exceed a minute
         shared.failed_starts.clear()
         shared.run(50)
         assert shared.failed_starts.total() <= len(HOSTS) * len(keys)
