@@ -49,7 +49,7 @@ from benchmarks.harness import beam, releases
 from benchmarks.harness.contender_process import ContenderError, ContenderProcess
 from benchmarks.plan import BROKERS, FLOORS, GOALS, GROUPS, HEADLINES, MEASURES, QUEUE_LIBRARIES, Measure, Pair, holds
 from tests.support.postgres_server import postgres_program
-from zmqcluster.tools.bench.busy_host import busy_host_warning
+from zmqcluster.support.system.busy_host import busy_host_warning
 
 OURS = "zmqcluster"
 OTHER = "other_checkout"

@@ -29,7 +29,8 @@ SAMPLES = sorted(Path(__file__).parent.glob("typed_*.py"))
 FOUND = re.compile(r"(?P<path>[^:]+):(?P<line>\d+): error: (?P<text>.*?)(  \[[\w-]+\])?$")
 EXPECTED = re.compile(r"  # E: (?P<text>.*)$")
 
-NOT_INSTALLED = r'Import "(torch|PySide6|gevent)\b.*" could not be resolved'  # each is needed for only one recipe
+# Each library is needed for only one recipe. ``archive`` is a script of the README, in the same module as its importer.
+NOT_INSTALLED = r'Import "(torch|PySide6|gevent|archive)\b.*" could not be resolved'
 
 Problems = dict[int, list[str]]
 

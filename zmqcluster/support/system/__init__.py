@@ -9,6 +9,7 @@ package needs POSIX, ``flock`` and Unix sockets. Each entry says what a file nee
                     The affinity of a process; without it all cores count.
                     ``/proc/loadavg``; without it an overloaded host is not recognized.
                     Control groups; without them a caller spins for its replies even under a CPU quota
+    busy_host.py    ``/proc/stat`` for a benchmark's warning of a busy host; without it the load average
     sessions.py     ``/proc`` for the processes that the launcher stops; without it ``ps`` and ``lsof``
     memory.py       ``/proc/PID/statm``; without it the collector is not paced
     memfd.pyx       ``memfd_create`` with seals; without it long messages pass through sockets

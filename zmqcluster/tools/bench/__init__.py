@@ -6,7 +6,6 @@
     with_bus.py       how a program uses the Bus
     with_pyzmq.py     how a program does the same with plain pyzmq
     scratch_store.py  a temporary store beside the user's
-    busy_host.py      whether other programs distort the figures
 
 The rows of benchmarks/bus in the repository use the loops of with_bus.py, with_pyzmq.py and program.py too.
 """

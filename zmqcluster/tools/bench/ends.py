@@ -14,7 +14,7 @@ from zmqcluster.errors import ClusterError, ConfigError, NoMember, UsageError
 from zmqcluster.ids import NodeName
 from zmqcluster.network.discovery.static import Static
 from zmqcluster.support.constants import DEFAULT_PORT
-from zmqcluster.tools.bench.busy_host import busy_host_warning
+from zmqcluster.support.system.busy_host import busy_host_warning
 from zmqcluster.tools.bench.measurement import Ask, new_run_directory, running
 from zmqcluster.tools.bench.program import SCOPE, SILENCE_S_MAX, BenchReport, BenchRole, own_settings
 from zmqcluster.tools.bench.scratch_store import in_schema, sqlite_folder

@@ -11,7 +11,6 @@ import asyncio
 import json
 import os
 import sys
-import threading
 import time
 from array import array
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
@@ -22,6 +21,7 @@ from typing import Any, NamedTuple
 
 lazy import zmq
 
+from zmqcluster.support.system.threads import Thread
 from zmqcluster.tools.bench import with_bus
 from zmqcluster.tools.bench.with_bus import FEED, SERVICE
 lazy from zmqcluster.bus.asynchronous import AsyncBus
@@ -197,7 +197,7 @@ class BenchProgram:
         self._last_value = value
 
     def start_reporting(self) -> None:
-        threading.Thread(target=self._report_arrivals, daemon=True).start()
+        Thread(target=self._report_arrivals, daemon=True).start()
 
     def _report_arrivals(self) -> None:
         arrivals_s = self._arrivals_s

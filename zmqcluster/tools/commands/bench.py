@@ -20,8 +20,8 @@ from zmqcluster.tools.commands.chosen_store import store_of_settings
 from zmqcluster.tools.commands.command import Command, Options, print_remark, print_text, to_json
 lazy from zmqcluster.native.codec import encode
 lazy from zmqcluster.program.settings import find_settings
+lazy from zmqcluster.support.system.busy_host import busy_host_warning
 lazy from zmqcluster.tools.bench import ends, measurement, with_pyzmq
-lazy from zmqcluster.tools.bench.busy_host import busy_host_warning
 lazy from zmqcluster.tools.bench.program import BenchRole
 lazy from zmqcluster.tools.bench.scratch_store import scratch_store, sqlite_folder
 

@@ -6,7 +6,8 @@ from pathlib import Path
 import pytest
 
 from zmqcluster.__main__ import main
-from zmqcluster.tools.bench import busy_host, measurement
+from zmqcluster.support.system import busy_host
+from zmqcluster.tools.bench import measurement
 
 TEXT = '{\r\n  "city": "Kraków"\r\n}\r\n'
 
