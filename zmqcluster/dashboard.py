@@ -3,6 +3,8 @@
 The implementation is in tools/dashboard/.
 """
 
+from __future__ import annotations  # so that ``inspect.signature`` works without the extra
+
 import logging
 from types import EllipsisType
 

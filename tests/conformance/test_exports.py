@@ -7,6 +7,7 @@ import re
 import subprocess
 import sys
 import typing
+from contextlib import suppress
 from pathlib import Path
 from types import ModuleType
 
@@ -154,7 +155,8 @@ def test_public_annotations_can_be_evaluated() -> None:
         if inspect.isroutine(each):
             inspect.signature(each)
         if inspect.isroutine(each) or inspect.isclass(each):
-            typing.get_type_hints(each)
+            with suppress(ModuleNotFoundError):  # the type of an extra that is not installed
+                typing.get_type_hints(each)
 
 
 @pytest.mark.parametrize("stub", STUBS)

@@ -7,6 +7,8 @@ A name server that fails, or has no record, closes no connection. Source: libclu
 strategies, which disconnect all nodes then.
 """
 
+from __future__ import annotations  # so that ``inspect.signature`` works without the extra
+
 import os
 from collections.abc import Collection, Mapping
 from inspect import iscoroutinefunction

@@ -3,6 +3,7 @@
 Both libraries are extras, and are loaded by these functions alone.
 """
 
+from __future__ import annotations  # so that ``inspect.signature`` works without the extra
 
 lazy from opentelemetry.trace import TracerProvider
 lazy from prometheus_client.registry import Collector
