@@ -91,7 +91,8 @@ def test_desk_of_the_readme_prints_the_ticks_of_its_feed() -> None:
 
 
 @pytest.mark.program
-def test_chart_of_the_readme_prints_the_stream_of_its_archive() -> None:
+def test_chart_of_the_readme_prints_the_stream_of_its_archive(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("PYTHONSAFEPATH", raising=False)  # one script imports the other
     Path("archive.py").write_text(ARCHIVE, encoding="utf-8")
     Path("chart.py").write_text(CHART, encoding="utf-8")
     with terminal("archive.py"):

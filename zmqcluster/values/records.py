@@ -146,12 +146,13 @@ class RecordConverter(Converter):
     def _constructed(self, outer: Any) -> Any:
         layout = self._layout
         is_dict = isinstance(outer, dict | frozendict)
-        if not is_dict:
+        if is_dict:
+            given = layout.uncrossed(by_name(outer))
+        else:
             names = layout.positions or []
             if len(outer) > len(names):
                 raise Misfit(f" must have at most {len(names)} items, not {len(outer)}")
-            outer = dict(zip(names, outer, strict=False))
-        given = layout.uncrossed(by_name(outer)) if is_dict else outer
+            given = dict(zip(names, outer, strict=False))
         if self._has_other_tag(given):
             raise Misfit(f" does not have the tag of {self.cls.__name__}")
         unknown = self._unknown_keys(given)

@@ -183,5 +183,6 @@ def test_release_of_jobs_covers_a_module_before_and_after_its_first_use(run, tmp
 )
 def test_filter_that_makes_the_imports_of_the_package_eager_is_named(condition, is_refused):
     source = f"import sys; sys.set_lazy_imports_filter(lambda importer, imported, _: {condition}); import zmqcluster"
-    ended = subprocess.run([sys.executable, "-c", source], capture_output=True, text=True, timeout=60)
+    command = [sys.executable, "-X", "lazy_imports=normal", "-c", source]  # else this import is itself lazy
+    ended = subprocess.run(command, capture_output=True, text=True, timeout=60)
     assert (ended.returncode != 0) == ("needs its own lazy imports" in ended.stderr) == is_refused
