@@ -1,4 +1,4 @@
-"""What a node counts for its metrics while it runs. tools/monitoring exports the figures."""
+"""Metrics that a node counts while it runs. tools/monitoring exports the figures."""
 
 import threading
 from bisect import bisect_left

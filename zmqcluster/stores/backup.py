@@ -1,4 +1,4 @@
-"""What the backups of all stores contain, and the revisions and numbers that a restore gives.
+"""Backups: their contents in all stores, and the revisions and numbers that a restore gives.
 
 A restore is one more change of every row, by a writer of its own. Revisions therefore never go back, and every running
 server is refused as a stale instance, even on nodes of earlier releases. States that the backup lacks are deleted.

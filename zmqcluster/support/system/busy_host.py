@@ -1,4 +1,4 @@
-"""Whether other programs use so much of this host that a measurement is distorted."""
+"""CPU load of this host: warns if other programs use so much that a measurement is distorted."""
 
 import os
 import time

@@ -1,4 +1,4 @@
-"""What a node reveals of values and error texts to an operator. Every value of a worker's page passes ``ShownValues``.
+"""Redaction of values and error texts for an operator. Every value of a worker's page passes ``ShownValues``.
 
 Rule: without the setting ``inspect_values`` no value is decoded, and an error is reduced to the name of its class.
 """

@@ -1,4 +1,4 @@
-"""How the records of children travel between the replicas of a cluster supervisor.
+"""Replication of the records of children between the replicas of a cluster supervisor.
 
     UpdateSender     sends each change to all members, and holds the caller's reply until one has acknowledged it
     UnsentMessages   splits a large update, so that other messages can pass in between
