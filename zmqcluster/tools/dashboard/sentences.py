@@ -197,7 +197,7 @@ def _part(found: Sequence[NodeRow], nodes: Sequence[NodeRow]) -> str:
 
 def _of_cuts(nodes: Sequence[NodeRow], edges: Sequence[Edge]) -> Iterator[Sentence]:
     running = {node.name: node for node in nodes if node.state == "up"}  # the peer lists of the others may be stale
-    sides = _sides([*running], edges)
+    sides = connected_groups([*running], edges)
     if len(sides) > 1:
         counts = [_workers(running[name] for name in side) for side in sides]
         twice = " Some may run twice." if sum(map(bool, counts)) > 1 else ""
@@ -205,7 +205,7 @@ def _of_cuts(nodes: Sequence[NodeRow], edges: Sequence[Edge]) -> Iterator[Senten
             f" They run {listed([f'{count:,}' for count in counts], NAMES_MAX)} workers.{twice}" if any(counts) else ""
         )
         more = f"{' | '.join(map(' '.join, sides))}.{workers}"
-        yield Sentence("bad", "The network is partitioned:", more, kind="unreachable")
+        yield Sentence("bad", "The network is partitioned:", more, kind="partition")
         return
     known = {frozenset((edge.one, edge.other)) for edge in edges}
     for one, other in combinations(running, 2):
@@ -213,7 +213,7 @@ def _of_cuts(nodes: Sequence[NodeRow], edges: Sequence[Edge]) -> Iterator[Senten
             yield Sentence("bad", f"{one} and {other} do not see each other,", "though others see both.")
 
 
-def _sides(names: Sequence[str], edges: Sequence[Edge]) -> list[list[str]]:
+def connected_groups(names: Sequence[str], edges: Sequence[Edge]) -> list[list[str]]:
     """Return the groups of nodes that are connected, also through others."""
     side_of = {name: [name] for name in names}
     for edge in edges:

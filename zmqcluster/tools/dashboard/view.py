@@ -25,7 +25,7 @@ class Sentence:
     more: str
     link: str = ""
     command: str = ""
-    kind: Literal["cluster", "went_down", "unreachable"] = "cluster"
+    kind: Literal["cluster", "went_down", "unreachable", "partition"] = "cluster"
 
 
 @dataclass(frozen=True, slots=True)

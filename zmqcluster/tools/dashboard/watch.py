@@ -33,6 +33,7 @@ from zmqcluster.runtime.node import Node
 from zmqcluster.stores.open_store import open_store
 from zmqcluster.stores.store import Store
 from zmqcluster.tools.dashboard.cluster_history import ClusterHistory
+from zmqcluster.tools.dashboard.sentences import connected_groups
 from zmqcluster.tools.dashboard.view import Sentence, View, WorkRow
 from zmqcluster.tools.monitoring import inspect
 from zmqcluster.tools.monitoring.hidden_node import endpoints_of, runs_on_this_host, with_unconnected_programs
@@ -53,6 +54,7 @@ from zmqcluster.tools.monitoring.traffic.findings import Finding, findings
 from zmqcluster.tools.monitoring.traffic.rows import Summary
 from zmqcluster.tools.monitoring.traffic.stored_queues import UNKNOWN_S, QueueReport, StoreCounts
 from zmqcluster.tools.monitoring.traffic.summary import Snapshot, program_names
+from zmqcluster.tools.web.edge import Edge
 
 log = logging.getLogger("zmqcluster.dashboard")
 
@@ -276,9 +278,18 @@ async def check_up(
     found = findings(summary)
     if summary.peers:
         view = await watch.look_without_traffic(list(summary.peers), timeout_s)
-        # The traffic says why a node does not answer, and unconnected seeds may be separate systems.
-        found += [_finding(each) for each in view.sentences if each.level != "good" and each.kind != "unreachable"]
+        omitted = {"unreachable"}  # the traffic says why a node does not answer
+        if not _is_one_cluster(view, summary.peers):  # unconnected seeds may be separate systems
+            omitted.add("partition")
+        found += [_finding(each) for each in view.sentences if each.level != "good" and each.kind not in omitted]
     return summary, sorted(found, key=lambda each: not each.is_problem)
+
+
+def _is_one_cluster(view: View, peers: Mapping[str, Sequence[str]]) -> bool:
+    """Whether the running nodes are connected, if only through a client that reaches both sides of a partition."""
+    running = {each.full_name for each in view.nodes if each.state == "up"}
+    edges = [Edge(name, peer, "up") for name, its_peers in peers.items() for peer in its_peers]
+    return any(running.issubset(group) for group in connected_groups([*peers], edges))
 
 
 def _finding(sentence: Sentence) -> Finding:

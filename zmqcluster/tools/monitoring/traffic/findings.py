@@ -61,6 +61,7 @@ Kind = Literal[
     "crashing_server",
     "unknown_queues",
     "went_down",
+    "partition",
     "cluster",
 ]
 # A healthy program can cause these findings too, so they may be notes.
