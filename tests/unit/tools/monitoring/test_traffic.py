@@ -200,6 +200,41 @@ def test_not_every_former_publisher_is_missed(
     assert [each.is_problem for each in found if each.kind == "dead_publisher"] == [is_problem]
 
 
+def after_the_reader_has_ended(*stages: tuple[int, Subscribed]) -> Summary:
+    """Each stage has received that many rows from a publisher that is gone."""
+    reports = {}
+    for number, (count, subscribed) in enumerate(stages):
+        heard = Count("rows", "read-client-1-abcdef@h", count, 2 * count, age_s=60, idle_s=10 + number)
+        scope = ScopeTraffic("job", received=(heard,), subscribed=(subscribed,))
+        reports[f"{number}@h"] = NodeTraffic(f"{number}@h", 1, 0.0, (scope,), ())
+    return summarize(None, Snapshot(reports, {}))
+
+
+@pytest.mark.parametrize(
+    ("queues", "total"),
+    [(["a", "a", "a"], 600), (["a", "a", "b"], 500), ([None, "a", "a"], 300), ([None, None, None], 300)],
+)
+def test_total_of_a_former_publisher_adds_up_a_queue_group(queues: list[str | None], total: int) -> None:
+    subscriptions = [Subscribed("*", is_pattern=True, queue=queue) for queue in queues]
+    (topic,) = after_the_reader_has_ended(*zip([300, 200, 100], subscriptions, strict=True)).topics
+    assert (topic.count, topic.size_bytes, topic.idle_s) == (total, 2 * total, 10)
+
+
+@pytest.mark.parametrize(
+    ("subscriptions", "is_problem"),
+    [
+        ([{"backlog": 500}], False),
+        ([{"backlog": 500, "queue": "work"}, {"backlog": 0, "queue": "work"}], False),
+        ([{"backlog": 500}, {"backlog": 0}], True),
+        ([{"backlog": 1, "latest": True}], True),
+    ],
+)
+def test_former_publisher_is_not_missed_while_its_messages_last(subscriptions: list[Any], is_problem: bool) -> None:
+    """The first stage of a job ends long before the others."""
+    summary = after_the_reader_has_ended(*((900, Subscribed("rows", False, **each)) for each in subscriptions))
+    assert [each.is_problem for each in findings(summary) if each.kind == "dead_publisher"] == [is_problem]
+
+
 def test_program_that_ends_during_the_look_is_no_problem(cluster: Simulation) -> None:
     summaries = []
 

@@ -439,9 +439,20 @@ def dead_publishers(summary: Summary) -> Iterator[Finding]:
             )
             if topic.successor is not None:
                 text += f". A new {summary.programs[topic.successor]} runs, but has not published it yet"
-            is_missed = _is_missed(topic)
+            is_early = _all_have_unread_messages(summary, topic)
+            if is_early:
+                text += ". Its subscribers still have messages to read"
+            is_missed = _is_missed(topic) and not is_early
             nodes = (topic.gone[0],)
             yield Finding("dead_publisher", text, is_problem=is_missed, scope=topic.scope, name=topic.name, nodes=nodes)
+
+
+def _all_have_unread_messages(summary: Summary, topic: TopicRow) -> bool:
+    """That is usual in a job, whose first stage ends before the others. A queue group counts as one subscriber."""
+    rows = [each for each in summary.subscriptions if each.scope == topic.scope and topic.name in each.topics]
+    busy = [each for each in rows if each.now.backlog and not each.now.latest]
+    busy_queues = {each.now.queue for each in busy} - {None}
+    return all(each in busy or each.now.queue in busy_queues for each in rows)
 
 
 def _is_missed(topic: TopicRow) -> bool:

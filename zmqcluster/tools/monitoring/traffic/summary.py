@@ -11,7 +11,7 @@ from itertools import accumulate
 
 from zmqcluster.core import REQUEST_DURATIONS_S
 from zmqcluster.runtime.broadcasts.addressing import Stall
-from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex
+from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex, matches
 from zmqcluster.tools.monitoring.server_faults import DownChild, ServerCrashes
 from zmqcluster.tools.monitoring.traffic.report import (
     Count,
@@ -20,6 +20,7 @@ from zmqcluster.tools.monitoring.traffic.report import (
     ScopeDetails,
     ScopeTraffic,
     ServerDetails,
+    Subscribed,
     SubscriptionDetails,
 )
 from zmqcluster.tools.monitoring.traffic.rows import (
@@ -40,6 +41,8 @@ from zmqcluster.tools.monitoring.traffic.stored_queues import (
 )
 
 CLIENT_NAME = re.compile(r"(?:([^@]+)-)?client-(\d+)-[0-9a-f]{6}@")
+
+type Share = tuple[Count, Flow]  # what a node has received of one topic from one publisher
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,10 +156,11 @@ class Rows:
         self._services: dict[tuple[str, str], ServiceRow] = {}
         self._links: dict[tuple[str, str], LinkRow] = {}
         self._subscriptions: list[SubscriptionRow] = []
+        self._subscribed: dict[tuple[str, str], tuple[Subscribed, ...]] = {}  # by node and scope
         self._durations: dict[tuple[str, str], Durations] = defaultdict(Durations)  # by scope and service
         self._hangs: list[HangRow] = []
         self._published: dict[tuple[str, str, str], Flow] = {}  # by publisher, scope and topic
-        self._received: dict[tuple[str, str, str], tuple[Count, Flow]] = {}  # the same, at the node that got the most
+        self._received: dict[tuple[str, str, str], dict[str, Share]] = defaultdict(dict)  # the same, and by receiver
 
     def add_node(self, before: NodeTraffic, now: NodeTraffic, details_before: Details) -> None:
         details_now = self._snapshot.details.get(now.node, {})
@@ -190,9 +194,7 @@ class Rows:
             self._add_to_link(count.node, interval.node, flow)
             topic = self._topics.setdefault((flow.scope, flow.name), TopicRow(flow.scope, flow.name))
             _add_rate(topic.received_per_s, interval.node, flow)
-            key = (count.node, flow.scope, flow.name)
-            if key not in self._received or self._received[key][0].count < count.count:
-                self._received[key] = (count, flow)
+            self._received[count.node, flow.scope, flow.name][interval.node] = (count, flow)
 
     def _add_publisher(self, count: Count, flow: Flow) -> TopicRow:
         topic = self._topics.setdefault((flow.scope, flow.name), TopicRow(flow.scope, flow.name))
@@ -206,6 +208,14 @@ class Rows:
             topic.gone_span_s = max(topic.gone_span_s, count.age_s - count.idle_s)
         return topic
 
+    def _most_received(self, shares: dict[str, Share]) -> Share:
+        """Return the messages of one publisher and topic at the node or the queue group that has got the most."""
+        groups: dict[str, list[Share]] = defaultdict(list)
+        for node, (count, flow) in shares.items():
+            if (queue := _only_queue(self._subscribed[node, flow.scope], flow.name)) is not None:
+                groups[queue].append((count, flow))
+        return max([*shares.values(), *map(_sum_of_shares, groups.values())], key=lambda share: share[0].count)
+
     def _successor(self, topic: TopicRow) -> str | None:
         label = label_of(topic.gone[0])
         for node in self._scopes[topic.scope]:
@@ -214,6 +224,7 @@ class Rows:
         return None
 
     def _add_subscriptions(self, interval: Interval) -> None:
+        self._subscribed[interval.node, interval.now.scope] = interval.now.subscribed
         earlier = {(each.number, each.topic, each.is_pattern): each for each in interval.before.subscribed}
         details = {each.number: each for each in interval.details.subscriptions}
         failed_before = {each.number: each.failed for each in interval.details_before.subscriptions}
@@ -287,9 +298,10 @@ class Rows:
                 link.heaviest = min(offered, key=_heaviest_first, default=None)
 
     def summary(self) -> Summary:
-        for key, (count, flow) in sorted(self._received.items(), key=lambda item: item[1][0].idle_s):
-            if key not in self._published:  # its publisher is gone or silent, or has busier topics
-                self._add_publisher(count, flow)
+        # The publishers of these are gone or silent, or have busier topics.
+        unreported = [shares for key, shares in self._received.items() if key not in self._published]
+        for count, flow in sorted(map(self._most_received, unreported), key=lambda share: share[0].idle_s):
+            self._add_publisher(count, flow)
         topics = sorted(self._topics.values(), key=_heaviest_first)
         for topic in topics:
             if topic.gone:
@@ -330,6 +342,25 @@ class Rows:
         former += [each.now.rejection.publisher for each in self._subscriptions if each.now.rejection is not None]
         former += [gaps.publisher for each in self._subscriptions for gaps in each.gaps or () if gaps.publisher]
         return program_names([*former, *self._running]) | program_names(self._running)
+
+
+def _only_queue(subscriptions: tuple[Subscribed, ...], topic: str) -> str | None:
+    """Return the queue group through which a node gets the topic, unless the node also gets it in another way."""
+    if all(each.queue is None for each in subscriptions):
+        return None
+    queues = {
+        each.queue for each in subscriptions if each.topic == topic or (each.is_pattern and matches(each.topic, topic))
+    }
+    return queues.pop() if len(queues) == 1 else None
+
+
+def _sum_of_shares(shares: list[Share]) -> Share:
+    latest = min((count for count, _ in shares), key=lambda count: count.idle_s)
+    total = Flow(shares[0][1].scope, latest.name)
+    for _, flow in shares:
+        _add_flow(total, flow)
+    age_s = max(count.age_s for count, _ in shares)
+    return Count(latest.name, latest.node, total.count, total.size_bytes, age_s, latest.idle_s), total
 
 
 def _down_children(snapshot: Snapshot) -> list[DownChild]:
