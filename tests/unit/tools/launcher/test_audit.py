@@ -21,6 +21,7 @@ SKIPPED = "w1 imported 7; w1 skipped"
         (f"{SKIPPED}; write subscribing rows,; read published rows", None),  # w1 only publishes
         ("w1 skipped; read published status", None),  # w1 is a database server
         ("w1 ready; read published rows; w1 subscribing rows,", LATE),  # it was ready through a service
+        ("w1 subscribing rows,; read published rows; w1 failed; w1 subscribing rows,", None),  # it was restarted
         ("w1 reading 7.1; w1 finished", KILLED),
         ("w1 reading 7.1; w1 closed 7.1; w1 finished", None),
         ("w1 lost nonsense; stranger lost gap", None),
@@ -29,7 +30,7 @@ SKIPPED = "w1 imported 7; w1 skipped"
 def test_history_of_reports(history, problem):
     audit = LossAudit([["read"], ["w1", "w2"], ["write"]])
     for name, event, *key in map(str.split, history.split(";")):
-        if event in ("skipped", "finished"):
+        if event in ("skipped", "finished", "failed"):
             getattr(audit, f"on_{event}")(name)
         else:
             audit.on_report(name, event, "".join(key))

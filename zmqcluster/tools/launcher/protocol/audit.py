@@ -40,6 +40,7 @@ class LossAudit:
         self._ready: set[str] = set()
         self._open: set[tuple[str, str]] = set()  # the programs and keys of the Buses that have subscribed
         self._finished: set[str] = set()
+        self._failed: set[str] = set()
         self._silent: set[str] = set()
 
     def on_report(self, name: str, event: str, key: str) -> None:
@@ -70,6 +71,10 @@ class LossAudit:
         """The program has exited with 0, without having been stopped."""
         self._finished.add(name)
 
+    def on_failed(self, name: str) -> None:
+        """The program has failed, which fails the job. If its next run subscribes late, the failure is the cause."""
+        self._failed.add(name)
+
     def on_silent(self, name: str) -> None:
         """A Bus of the program has not answered in its drain. If the Bus was only frozen, it still closes."""
         self._silent.add(name)
@@ -88,7 +93,8 @@ class LossAudit:
 
     def _on_subscribing(self, name: str, key: str) -> None:
         pattern, queue = map(unquote, key.partition(",")[::2])
-        if key not in self._joined and any(matches(pattern, topic) for topic in self._topics_before(name)):
+        is_exempt = key in self._joined or name in self._failed
+        if not is_exempt and any(matches(pattern, topic) for topic in self._topics_before(name)):
             self._losses[LossCause.LATE].add(name)
         self._patterns.add(pattern)
         if queue:

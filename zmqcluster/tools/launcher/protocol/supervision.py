@@ -286,6 +286,7 @@ class Supervision:
     def _on_failure(self, program: _Supervised, now_ms: int) -> list[LaunchEffect]:
         policy, name = self._policy, program.name
         self.failed[name] = None
+        self.audit.on_failed(name)
         is_at_start = program.lived_ms < STEADY_MS
         program.failures_count = program.failures_count + 1 if is_at_start else 0
         is_fatal = program.code == policy.fatal_code
