@@ -170,6 +170,36 @@ def job(tmp_path):
     return start
 
 
+SUMS = """
+import time
+import zmqcluster as zc
+
+values = []
+with zc.Bus("job") as bus:
+    bus.on("rows", lambda row: time.sleep(0.01) or values.append(row.value))
+    bus.wait()
+print(sum(values))
+"""
+SUMS_IN_LOOP = """
+import zmqcluster as zc
+
+values = []
+with zc.Bus("job") as bus, bus.subscribe("rows") as rows:
+    try:
+        for row in rows:
+            values.append(row.value)
+    finally:
+        print(sum(values))
+"""
+
+
+@pytest.mark.parametrize("program", [SUMS, SUMS_IN_LOOP], ids=["after wait", "in finally"])
+def test_stage_can_write_a_total_at_the_end(job, tmp_path, program):
+    (tmp_path / "sums.py").write_text(program, encoding="utf-8")
+    with job("sums: python sums.py") as system:
+        assert system.wait() == 0 and numbers_of(system, "sums.1") == [sum(range(COUNT))], system.output()
+
+
 def numbers_of(system, name):
     return sorted(int(line) for line in system.lines_of(name) if line.isdecimal())
 
