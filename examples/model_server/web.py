@@ -31,6 +31,7 @@ async def bad_prompt(request: Request, error: Exception) -> JSONResponse:
 
 
 @app.exception_handler(zc.NoMember)
+@app.exception_handler(zc.NoConnectionError)  # the worker was lost before its first token
 @app.exception_handler(zc.CallTimeout)  # and its subclass, Overloaded
 async def busy(request: Request, error: Exception) -> JSONResponse:
     return JSONResponse({"detail": "no worker is free, try again"}, 503, headers={"Retry-After": "1"})

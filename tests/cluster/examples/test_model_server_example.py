@@ -31,6 +31,15 @@ def next_words(texts):
     time.sleep({step_s})
     return [str(len(words)) for words in texts]
 """
+MODEL_THAT_WAITS = """
+import os, time
+
+CONTEXT_WORDS_MAX = 500
+
+def next_words(texts):
+    time.sleep(0.2)
+    return [None if os.path.exists("over") else "word" for words in texts]
+"""
 
 
 @pytest.fixture
@@ -48,7 +57,7 @@ def running(folder, *, step_s=None, workers_count=2):
         (folder / "model.py").write_text(ENDLESS_MODEL.format(step_s=step_s), encoding="utf-8")
     variables = {"UVICORN_UDS": "web.socket", "ZMQCLUSTER_RUN_DIR": str(folder)}
     with up(folder, "--scale", f"worker={workers_count}", **variables) as service:
-        service.expect("Uvicorn running")
+        service.expect("(?s)(Application startup complete.*){2}")
         service.expect(f"(?s)(the model is ready.*){{{workers_count}}}")
         yield service
 
@@ -121,6 +130,27 @@ def test_a_killed_worker_fails_only_its_own_answers(folder):
         assert killed not in {token["worker"] for token in whole_answer(folder, "prompt=hello&tokens_max=3")}
         service.expect("the model is ready")
         assert [next(answers[other])["text"] for _ in range(20)] == [str(number) for number in range(2, 22)]
+
+
+def test_a_worker_that_dies_before_the_first_token_causes_a_503(folder):
+    with (folder / "model.py").open("a", encoding="utf-8") as model:
+        model.write("import os\nnext_words = lambda texts: os.kill(os.getpid(), 9)\n")
+    with running(folder, workers_count=1), asking(folder, "prompt=hello") as response:
+        assert (response.status, response.headers["Retry-After"]) == (503, "1")
+
+
+def test_a_deploy_of_the_web_server_keeps_the_port_open_and_cuts_no_answer(folder):
+    (folder / "model.py").write_text(MODEL_THAT_WAITS, encoding="utf-8")
+    with running(folder, workers_count=1) as service, asking(folder, "prompt=a&tokens_max=499") as response:
+        [web] = service.pids(r"web\.1")
+        os.kill(web, signal.SIGHUP)
+        service.expect("Waiting for connections to close")
+        assert len(whole_answer(folder, "prompt=hello&tokens_max=2")) == 2
+        (folder / "over").touch()
+        assert list(events_of(response))[-1] == "end"
+        service.expect("(?s)(Finished server process.*){2}")
+        assert len(whole_answer(folder, "prompt=hello")) == 0
+        assert service.stop() == 0 and "Traceback" not in service.output()
 
 
 def test_a_deploy_under_load_cuts_no_answer(folder):
