@@ -12,7 +12,7 @@ from enum import Enum
 from types import MemberDescriptorType, SimpleNamespace
 from typing import Any
 
-TUPLE_DEPTH_MAX = 100  # of tuples directly within each other, which are copied by recursion. Deeper ones stay shared
+TUPLE_DEPTH_MAX = 100  # of tuples and frozendicts within each other, copied by recursion. Deeper ones stay shared
 RECORD_ATTRIBUTES = ("__dataclass_fields__", "__pydantic_fields__", "__attrs_attrs__", "__struct_fields__")
 
 
@@ -38,6 +38,8 @@ class DataCopier:
             return value
         if type(value) is tuple or (isinstance(value, tuple) and hasattr(value, "_make")):
             return tuple.__new__(type(value), [self.copy(part, depth + 1) for part in value])
+        if type(value) is frozendict:
+            return frozendict({key: self.copy(part, depth + 1) for key, part in value.items()})
         if not _is_data(value):
             return value
         if id(value) not in self._copies:

@@ -14,6 +14,7 @@ from zmqcluster.native.data_copies import copy_data
 HOLDERS = {
     "deque": (lambda part: deque([part], 1), itemgetter(0)),
     "ordered dict": (OrderedDict, itemgetter("part")),
+    "frozendict": (frozendict, itemgetter("part")),
     "named tuple": (namedtuple("Pair", "part"), attrgetter("part")),
     "namespace": (SimpleNamespace, attrgetter("part")),
     "frozen slots": (make_dataclass("Frozen", ["part"], frozen=True, slots=True), attrgetter("part")),

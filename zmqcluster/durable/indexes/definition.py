@@ -71,7 +71,7 @@ TYPE_NAMES: dict[type[Any], str] = {
     UUID: "uuid", bytes: "bytes", tuple: "tuple",
 }
 
-COLUMN_TYPES = (type(None), str, int, float, Decimal, date, UUID, bytes, Enum, list, tuple, dict)
+COLUMN_TYPES = (type(None), str, int, float, Decimal, date, UUID, bytes, Enum, list, tuple, dict, frozendict)
 NOT_IN_JSONB = re.compile("[\0\ud800-\udfff]")
 DIGITS_MAX = 16_383  # the digits after the point that PostgreSQL's numeric can have
 

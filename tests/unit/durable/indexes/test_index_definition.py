@@ -37,6 +37,11 @@ def test_each_spelling_of_a_type_is_the_same_index(hint):
     assert define(hint) == define(str)
 
 
+def test_a_frozendict_can_be_a_column():
+    annotations = {"status": str, "prices": frozendict[str, int]}
+    assert define(index=zc.Index("status", columns=("prices",)), __annotations__=annotations)
+
+
 def test_another_version_or_default_is_another_index():
     assert define(version=2) != define()
     assert define(status="open") != define(status="new")
