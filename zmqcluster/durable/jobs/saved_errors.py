@@ -203,7 +203,7 @@ class ErrorWriter:
             return "value", masked_message(value) if name in MESSAGES else masked_content(value)
         if type(value) is bytes:
             return "value", masked_content(value.decode(errors="surrogateescape")).encode(errors="surrogateescape")
-        if isinstance(name, str) and name.lower().endswith(("headers", "hdrs")) and hasattr(value, "items"):
+        if _is_name_of_headers(name) and hasattr(value, "items"):
             return "value" if type(value) is dict else "headers", _masked_headers(value)
         if type(value) in (list, tuple, dict):
             return self._container(name, value)
@@ -215,13 +215,13 @@ class ErrorWriter:
             return self._object(name, value)
         if size_bytes > ATTRIBUTES_BYTES_MAX:
             return TOO_LARGE
-        return SECRET if has_secret(value) else ("value", value)
+        return SECRET if has_secret(name, value) else ("value", value)
 
     def _container(self, name: object, value: Any) -> Part:
         if len(value) > self._left_count:
             return TOO_LARGE
         if isinstance(value, dict):
-            is_request = name == "request" or ("method" in value and "url" in value)
+            is_request = _is_request(name, value)
             parts = [SECRET if is_request and key == "headers" else self.part(key, value[key]) for key in value]
         else:
             parts = [self.part(_name_of_item(name, value, index), each) for index, each in enumerate(value)]
@@ -271,6 +271,14 @@ def _name_of_item(name: object, items: Sequence[object], index: int) -> object:
     is_pair = type(items) is tuple and len(items) == 2 and name != "args" and name != "loc"
     is_option = isinstance(before, str) and before.startswith("--")
     return before if (is_pair or is_option) and is_secret(before, "") else name
+
+
+def _is_name_of_headers(name: object) -> bool:
+    return isinstance(name, str) and name.lower().endswith(("headers", "hdrs"))
+
+
+def _is_request(name: object, fields: Mapping[Any, Any]) -> bool:
+    return name == "request" or ("method" in fields and "url" in fields)
 
 
 def _masked_headers(headers: Mapping[Any, Any]) -> dict[str, Any]:
@@ -441,8 +449,8 @@ def is_secret_header(name: str) -> bool:
     return is_secret_name(name) or HEADER.search(name) is not None
 
 
-def has_secret(value: Any) -> bool:
-    """Whether a value that can be encoded, such as a model, has a secret anywhere."""
+def has_secret(name: object, value: Any) -> bool:
+    """Whether a value that can be encoded, such as a model, has anything that would be masked in a dict or a list."""
     if hasattr(value, "get_secret_value"):
         return True
     if has_fields(type(value)):
@@ -452,13 +460,19 @@ def has_secret(value: Any) -> bool:
     elif hasattr(value, "__pydantic_fields_set__"):
         value = vars(value)
     if isinstance(value, dict | frozendict):
-        return any(is_secret(name, part) or has_secret(part) for name, part in value.items())
+        if _is_request(name, value) and value.get("headers"):
+            return True
+        if _is_name_of_headers(name):
+            return any(is_secret_header(str(key)) or has_secret("url", part) for key, part in value.items())
+        return any(is_secret(key, part) or has_secret(key, part) for key, part in value.items())
     if isinstance(value, list | tuple | set | frozenset | deque):
-        return any(map(has_secret, value))
+        items = value if isinstance(value, tuple) else list(value)
+        named = ((_name_of_item(name, items, index), each) for index, each in enumerate(items))
+        return any(is_secret(*each) or has_secret(*each) for each in named)
     if isinstance(value, int):
         return False
     text = str(value)
-    return masked_content(text) != text
+    return (masked_message(text) if name in MESSAGES else masked_content(text)) != text
 
 
 # --- decoding

@@ -7,7 +7,7 @@ import sys
 import threading
 import traceback
 import urllib.error
-from collections import deque
+from collections import OrderedDict, deque
 from dataclasses import dataclass, field
 from email import message_from_string
 from enum import Enum
@@ -259,6 +259,25 @@ class BankAccess:
 @pytest.mark.parametrize("collect", [lambda access: frozendict(main=access), lambda access: deque([access])])
 def test_the_error_of_a_library_loses_a_secret_within_a_collection(collect):
     assert SECRET.encode() not in encode_error(SdkError(banks=collect(BankAccess(SECRET))))
+
+
+@pytest.mark.parametrize("collect", [dict, frozendict, OrderedDict, lambda **fields: deque([fields])])
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"url": f"https://bank.example/pay?sig={SECRET}"},
+        {"headers": {"X-Signature": SECRET}},
+        {"method": "GET", "url": "/pay", "headers": {"X-Shop": SECRET}},
+        {"sent": [("Authorization", SECRET)]},
+    ],
+)
+def test_what_a_dict_loses_is_not_saved_in_another_collection(collect, fields):
+    assert SECRET.encode() not in encode_error(SdkError(context=collect(**fields)))
+
+
+def test_a_collection_without_secrets_is_saved():
+    context = OrderedDict(url="https://bank.example/pay", headers={"Retry-After": "5"}, sent=[("cents", "5")])
+    assert decode_error(encode_error(SdkError(context=context))).context == context
 
 
 def test_a_record_of_0_2_is_read():
