@@ -7,8 +7,7 @@ import pytest
 
 import zmqcluster as zc
 from zmqcluster.network.transport.security import cookie
-from zmqcluster.program import settings
-from zmqcluster.support.pytest_run import NETWORK_VARIABLES, own_cluster, own_run_directory
+from zmqcluster.support.pytest_run import own_cluster, own_run_directory
 
 pytest_plugins = ["pytester"]
 
@@ -61,7 +60,7 @@ def test_directory_that_the_user_has_named_is_kept(monkeypatch, tmp_path):
 
 @pytest.fixture
 def without_settings(monkeypatch, tmp_path):
-    for name in (*NETWORK_VARIABLES, "ZMQCLUSTER_RUN_DIR"):
+    for name in (cookie.VARIABLE, "ZMQCLUSTER_RUN_DIR"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.chdir(tmp_path)
@@ -74,13 +73,7 @@ def cluster_of_a_run():
         return name
 
 
-@pytest.mark.parametrize("source", [cookie.VARIABLE, cookie.FILE_NAME, settings.FILE.name])
-def test_each_run_with_the_developers_settings_has_its_own_cluster(without_settings, monkeypatch, tmp_path, source):
-    assert cluster_of_a_run() == "plant"
-    if source == cookie.VARIABLE:
-        monkeypatch.setenv(source, "of the plant")
-    else:
-        Path(source).touch()
+def test_each_run_has_its_own_cluster_also_if_the_cookie_is_in_the_code(without_settings, monkeypatch, tmp_path):
     assert len({"plant", cluster_of_a_run(), cluster_of_a_run()}) == 3
     monkeypatch.setenv("ZMQCLUSTER_RUN_DIR", str(tmp_path / "run"))
     assert cluster_of_a_run() == "plant"

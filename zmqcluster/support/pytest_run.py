@@ -14,9 +14,6 @@ RUN_VARIABLE = "ZMQCLUSTER_PYTEST_RUN"  # a PytestRun as JSON, for the subproces
 RUN_DIR_VARIABLE = "ZMQCLUSTER_RUN_DIR"
 RUN_DIR_PREFIX = "zmqcluster-pytest-"
 CLUSTER_VARIABLE = "ZMQCLUSTER_PYTEST_CLUSTER"  # what the nodes of a run append to the name of their cluster
-# The places that can give a node a cookie or a topology. The modules that read them are too slow to import here.
-NETWORK_VARIABLES = ("ZMQCLUSTER_COOKIE", "ZMQCLUSTER_COOKIE_FILE", "ZMQCLUSTER_CONFIG", "ZMQCLUSTER_TOPOLOGIES")
-NETWORK_FILES = ("~/.zmqcluster.cookie", "zmqcluster.toml")
 
 
 class PytestRun(NamedTuple):
@@ -78,14 +75,13 @@ def own_run_directory() -> Iterator[None]:
 
 @contextmanager
 def own_cluster() -> Iterator[None]:
-    """Keep a run that has its own run directory apart from the nodes that the developer's settings reach over TCP.
+    """Keep a run that has its own run directory apart from the nodes that the program's settings reach over TCP.
 
-    Without such settings, only the tests' own cookies open ports, as for a container that cannot know the run's name.
+    Those settings cannot be known yet: the program may load a .env file, or pass a cookie and a topology in its code.
     """
     directory = os.path.basename(os.environ.get(RUN_DIR_VARIABLE, ""))
-    has_files = any(os.path.exists(os.path.expanduser(each)) for each in NETWORK_FILES)
     outer = os.environ.get(CLUSTER_VARIABLE)
-    if directory.startswith(RUN_DIR_PREFIX) and (has_files or any(map(os.environ.get, NETWORK_VARIABLES))):
+    if directory.startswith(RUN_DIR_PREFIX):
         os.environ[CLUSTER_VARIABLE] = directory.removeprefix("zmqcluster")
     try:
         yield
