@@ -282,6 +282,19 @@ def is_gathering_callback(callback: object) -> bool:
     return getattr(callback, "__qualname__", "") in GATHERING_CALLBACKS
 
 
+def is_gathered_by(parent: object, task: object) -> bool:
+    """Whether ``parent`` is waiting for a task in ``asyncio.gather``, or at the end of the block of a TaskGroup."""
+    awaited = awaited_by(parent)
+    if awaited is None:
+        return False
+    for callback in filter(is_gathering_callback, callbacks_of(task)):
+        group = getattr(callback, "__self__", None)
+        futures = enclosed_by(callback) if group is None else [_read(group, "_on_completed_fut")]
+        if any(each is awaited for each in futures):
+            return True
+    return False
+
+
 def cancellers_of(task: object) -> set[Any]:
     """Return the futures whose cancellation reaches a task, through ``await``, ``gather`` and TaskGroups."""
     found: set[Any] = set()

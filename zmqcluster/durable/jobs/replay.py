@@ -31,7 +31,9 @@ which stands for the release that has saved it, and for the job's last retry. A 
 - an operator has not accepted it, and
 - it may have had an effect. A sleep has none, and neither has a wait without a signal.
 
-Concurrent steps have no mark, because a job may rightly ask for them in another order, or not at all.
+A *gathered* step has finished while the attempt's own process was waiting for its task, in ``gather`` or at the end of
+a TaskGroup. The process cannot get past that point without it, so the step has a mark too: that of the sequential ones
+plus GATHERED. Other concurrent steps have none, because a job may rightly not ask for them again.
 """
 
 import asyncio
@@ -50,7 +52,7 @@ from zmqcluster.durable.jobs.fingerprints import FurtherFingerprints, full_finge
 from zmqcluster.durable.jobs.record import JobRecord
 from zmqcluster.durable.jobs.row_format import SLEEP, WAIT, StepRecord, Tries, encode_name, row_name, step_name
 from zmqcluster.errors import ProcessExit
-from zmqcluster.runtime.introspection import is_handling
+from zmqcluster.runtime.introspection import is_gathered_by, is_handling
 
 Turn = tuple[float, int]  # sorts the ends of steps in the order in which the job gets them
 # The defaults of a StepRecord's fields between its value and its further fingerprints, and of those fingerprints.
@@ -67,6 +69,7 @@ NO_TASKS: frozenset[object] = frozenset()
 
 Waiter = asyncio.Future[None]
 
+GATHERED = 1  # the mark of a sequential step is odd
 POLL_S = 0.25
 PASSED_OVER = (
     "it has taken another path than before, and would {0} without its saved step {1!r}. What decides a branch, such as "
@@ -178,6 +181,7 @@ class JobHistory:
         others: tuple[object, ...] = (),
         further: FurtherFingerprints | None = None,
         changes: bytes = b"",
+        is_gathered: bool = False,
     ) -> bytes:
         """Return an encoded StepRecord with the next number. ``others`` are its fields after ``value``."""
         self.number += 1
@@ -185,6 +189,8 @@ class JobHistory:
         first = (status, self.number, step.fingerprint, self._attempt.writer.clock.unix_ms(), value)
         fields = first + others
         mark = (self._mark or self.mark) if step.is_alone and step.fingerprint != SLEEP else 0
+        if is_gathered:
+            mark = self.mark + GATHERED
         if mark or changes or further is not None:
             fingerprints = NO_FURTHER if further is None else further.stored()
             fields = (*fields, *DEFAULTS_BEFORE_FURTHER[len(others) :], *fingerprints, mark)
@@ -374,7 +380,10 @@ class DeliveryOrder:
             row = history.new_row(status, step, value, (), further, changes)
         else:
             after, lag_ms = self._asked_before_end(step)
-            row = history.new_row(status, step, value, ("ended", after, lag_ms, step.seen), further, changes)
+            # Where a task is when it is cancelled, and so what it cleans up, may differ between attempts.
+            is_gathered = has_function and is_gathered_by(self._open.process, step.task) and not step.task.cancelling()
+            others = ("ended", after, lag_ms, step.seen)
+            row = history.new_row(status, step, value, others, further, changes, is_gathered)
         step.end(status, history.number)
         self._open.start_work(step)
         if not step.is_alone:
@@ -734,16 +743,18 @@ class SavedPath:
                 return False
             if saved.fingerprint == WAIT and name not in attempt.signals:
                 return False
-            return saved.number in record.passed_numbers or saved.mark == history.mark
+            return saved.number in record.passed_numbers or saved.mark in (history.mark, history.mark + GATHERED)
 
         records = history.steps | history.tries
         self._unasked = {name: saved.number for name, saved in records.items() if is_binding(name, saved)}
+        self._sequential = {name for name in self._unasked if records[name].mark % 2}
 
     def __bool__(self) -> bool:
         return bool(self._unasked)
 
     def on_asked(self, name: str) -> None:
         self._unasked.pop(name, None)
+        self._sequential.discard(name)
 
     def pause_before(self, action: str) -> AttemptPause:
         """Return the hold of a job that has left its path."""
@@ -754,14 +765,19 @@ class SavedPath:
     async def is_left_by(self, step: OpenStep, open_steps: OpenSteps, order: DeliveryOrder) -> bool:
         """Return whether a new step leaves the path.
 
-        Only the attempt's own process asks for binding steps. Another task may merely be ahead of it, because saved
-        steps take no time, so the step of such a task waits while the process can still get there.
+        Only the attempt's own process asks for sequential steps. Another task may merely be ahead of it, because saved
+        steps take no time, so the step of such a task waits while the process can still get there. It does not wait
+        for a gathered step, whose task may need a semaphore that this one holds.
         """
         if step.task is not open_steps.process:
             async with self._waiting:  # the steps of a ``gather`` need not all look
                 while self._unasked and self._attempt.closing is None:
                     await order.may_begin()
-                    if awaits_only_steps(open_steps) or self._attempt.loop.time() > step.asked_s + GRACE_S_MAX:
+                    if awaits_only_steps(open_steps):
+                        break
+                    if not self._sequential:
+                        return False
+                    if self._attempt.loop.time() > step.asked_s + GRACE_S_MAX:
                         break
                     await asyncio.sleep(POLL_S)
         return bool(self._unasked)

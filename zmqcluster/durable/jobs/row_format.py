@@ -47,7 +47,7 @@ class StepRecord(NamedTuple):
     full_fingerprint: int = 0  # also of the arguments that ``fingerprint`` leaves out
     declared_fingerprint: int = 0  # in its place, if it leaves out an undeclared class
     callee_fingerprint: int = 0  # of the worker or the object whose method it has called
-    mark: int = 0  # of the release that has saved a sequential step: see replay.py
+    mark: int = 0  # of the release that has saved a sequential or gathered step: see replay.py
     changes: bytes = b""  # that it has made to its arguments: see changed_arguments.py
 
     @property

@@ -156,12 +156,12 @@ async def test_each_step_that_may_have_had_an_effect_is_binding(script, first):
     assert "another path" in await script.problem()
 
 
-@pytest.mark.parametrize("first", ["sleep", "wait", "concurrent"])
-async def test_a_sleep_an_unanswered_wait_and_concurrent_steps_may_be_passed_over(script, first):
+@pytest.mark.parametrize("first", ["sleep", "wait", "race"])
+async def test_a_sleep_an_unanswered_wait_and_the_steps_of_a_race_may_be_passed_over(script, first):
     async def body():
         if not is_resumed():
-            if first == "concurrent":
-                await asyncio.gather(script.step("a"), script.step("b"))
+            if first == "race":
+                await asyncio.wait([asyncio.create_task(script.step(name)) for name in "ab"])
             await (zc.wait("paid", timeout_s=100) if first == "wait" else leave_memory())
         return await script.step("send")
 
@@ -211,6 +211,88 @@ async def test_a_timeout_that_has_expired_between_steps_holds_the_job(script):
     await script.start(body, 107.5)
     await asyncio.sleep(0.5)
     assert "would begin 'ship' without its saved step 'refund'" in await script.problem()
+
+
+# --- the steps of ``gather`` and of a TaskGroup
+
+
+async def grouped(*coroutines):
+    async with asyncio.TaskGroup() as group:
+        for each in coroutines:
+            group.create_task(each)
+
+
+async def after(delay_s, script, name, takes_s=0):
+    await asyncio.sleep(delay_s)
+    await script.step(name, takes_s)
+
+
+gatherings = pytest.mark.parametrize("gather", [asyncio.gather, grouped])
+
+
+@gatherings
+@pytest.mark.parametrize("action", [each for each in OTHER_BRANCHES if OTHER_BRANCHES[each] is not behind_a_queue])
+async def test_another_branch_is_held_after_gathered_steps(script, gather, action):
+    async def body():
+        if is_resumed():
+            return await OTHER_BRANCHES[action](script)
+        return await gather(script.step("pack", 50), after(1, script, "ship"))
+
+    await script.start(body, 2)
+    await script.restart(then_s=10)
+    problem = await script.problem()
+    assert f"would {action}" in problem and "without its saved step 'ship'" in problem
+    assert script.ran == ["pack", "ship"]
+
+
+@gatherings
+async def test_an_interrupted_step_does_not_wait_for_a_gathered_one(script, gather):
+    await script.start(lambda: gather(script.step("pack", 200), after(100, script, "ship")), 110)
+    await script.restart()
+    assert script.ran == ["pack", "ship", "pack"]
+    await script.result()
+
+
+@gatherings
+async def test_gathered_steps_may_pass_a_semaphore_in_another_order(script, gather):
+    async def body():
+        async def one(name):
+            async with semaphore:
+                await script.step(name, 2)
+
+        semaphore = asyncio.Semaphore(1)
+        await gather(*map(one, "dcba" if is_resumed() else "abcd"))
+        await script.step("end")
+
+    await script.start(body, 5)
+    await script.restart()
+    await script.result()
+    assert script.ran == [*"abcdc", "end"]
+
+
+async def test_a_step_that_outlives_its_gather_may_be_passed_over(script):
+    async def body():
+        with suppress(ConnectionError):
+            await asyncio.gather(script.step("down"), after(5, script, "late"))
+        await zc.sleep("pause", 10)
+        await script.step("end")
+
+    await script.start(body, 8)
+    await script.restart()
+    await script.result()
+    assert script.ran == ["down", "late", "end"]
+
+
+async def test_a_step_beside_the_block_of_a_group_may_come_later(script):
+    async def body():
+        async with asyncio.TaskGroup() as group:
+            group.create_task(script.step("mail"))
+            await script.step("pack", 5)
+
+    await script.start(body, 2)
+    await script.restart()
+    await script.result()
+    assert sorted(script.ran) == ["mail", "pack", "pack"]
 
 
 # --- sleeps and waits under a timeout of asyncio
