@@ -1,8 +1,8 @@
 """The channel between the launcher ``up`` and its programs: one file, to which all of them append lines.
 
-``up`` names the file in the environment of its programs. A line is ``PROGRAM EVENT KEY``, where the key has no
-spaces, and may be empty. Outside of a *job*, which is a run of ``up --until``, a program reports only its processes and
-the messages that it abandons.
+``up`` names the file in the environment of its programs. A line is ``PROGRAM EVENT KEY``, where the key is
+URL-encoded, and may be empty. Outside of a *job*, which is a run of ``up --until``, a program reports only its
+processes and the messages that it abandons.
 """
 
 import atexit
@@ -17,8 +17,10 @@ CHANNEL_VARIABLE = "_ZMQCLUSTER_UP"  # the program's name, "job" or nothing, and
 class ChannelEvent(StrEnum):
     IMPORTED = "imported"  # the process whose pid is the key has imported zmqcluster
     LOST = "lost"  # the program has lost messages, although it may still exit with 0. The key is a ``LossCause``
-    PUBLISHED = "published"  # to the topic of the key, which is URL-encoded, for the first time
+    PUBLISHED = "published"  # to the topic of the key for the first time. The key's first token is the scope
     SUBSCRIBING = "subscribing"  # to all messages of a pattern. The key has the pattern, a comma and the queue group
+    RECEIVED = "received"  # a subscription with that key has had its first message
+    STARVED = "starved"  # a subscription with that key has had no message until the end of its drain
     ACTIVE = "active"  # it publishes, or waits for other programs
     READY = "ready"  # it has a subscription, handler, service or consumer, or its supervision tree has started
     READING = "reading"  # the Bus of this key can hold unread messages
@@ -37,6 +39,7 @@ class LossCause(StrEnum):
     CRASHED = "crashed"
     KILLED = "killed"
     LATE = "late"
+    UNCONNECTED = "unconnected"
 
 
 _reported: set[tuple[ChannelEvent, str]] = set()

@@ -337,6 +337,21 @@ def test_message_that_crashes_a_server_fails_the_job(job, tmp_path):
         system.expect("had an exception in a handler or a loop: stage.1")
 
 
+@pytest.mark.parametrize("is_connected", [True, False])
+def test_stage_that_is_not_connected_fails_the_job(job, tmp_path, is_connected):
+    stage = CRASHING_SERVER.replace(f"< {COUNT - 1}", f"< {COUNT}").partition("zc.run")[0] + "children = [bus, Stage]"
+    (tmp_path / "stage.py").write_text(stage, encoding="utf-8")
+    with job("stage: python -m zmqcluster node n@127.0.0.1 --app stage:children" + " --local" * is_connected) as system:
+        assert system.wait() == (0 if is_connected else 1), system.output()
+        assert ("have received nothing of a topic" in system.output()) != is_connected
+
+
+def test_topic_of_another_scope_is_not_missed(job, tmp_path):
+    (tmp_path / "other.py").write_text(SERVER.replace('"job"', '"other"'), encoding="utf-8")
+    with job("other: python other.py") as system:
+        assert system.wait() == 0, system.output()
+
+
 def test_late_stage_has_not_missed_a_retained_value(job):
     first = (
         "bus.publish('rate', 1, retain=True), time.sleep(0.2), bus.serve('go', int), bus.request('done', timeout_s=30)"

@@ -49,6 +49,8 @@ class JobReporter:
         self._endpoints = self._scheduler.node_local.setdefault(ENDPOINTS, WeakSet())
         self._endpoints.add(endpoint)
         self._blocks: deque[Readers] = deque(maxlen=TOPICS_MAX)  # of its latest subscriptions
+        self._unfed: list[Backlog] = []  # the open subscriptions that have had no message yet
+        self._scope = endpoint.topics.scope.encode(errors="replace").hex()  # as one token of a topic
         self._topics_count = 0
         self._name = name_under_up() or ""
         self._key = f"{os.getpid()}.{id(self)}"
@@ -62,6 +64,10 @@ class JobReporter:
     def end(self, event: ChannelEvent = ChannelEvent.CLOSED) -> None:
         """In any thread: the launcher need not wait for this Bus any longer."""
         self._report_topics(is_last=True)
+        self._report_first_messages()
+        for backlog in self._unfed if event is ChannelEvent.DRAINED else ():
+            self._report_subscription(ChannelEvent.STARVED, backlog)
+        self._unfed = []
         if self._is_reading and not self._has_ended:
             self._channel.write(self._name, event, self._key)
         self._has_ended = True
@@ -73,16 +79,30 @@ class JobReporter:
             self._topics_count = len(published)
             for tally in published.busiest(TOPICS_MAX):
                 if is_last or not self._endpoint.retains(tally.name):
-                    report_to_job(ChannelEvent.PUBLISHED, quote(tally.name))
+                    report_to_job(ChannelEvent.PUBLISHED, f"{self._scope}.{quote(tally.name)}")
 
     def _on_subscribing(self, backlog: Backlog) -> None:
         """Report it before a publisher can learn of it, so that a publisher that has waited does not seem early."""
         backlog.gaps.fail_job_at_loss()
         if len(self._blocks) < TOPICS_MAX and not backlog.past_s:
-            for each in backlog.filters:
-                report_to_job(ChannelEvent.SUBSCRIBING, f"{quote(each.text)},{quote(backlog.queue or '')}")
+            self._report_subscription(ChannelEvent.SUBSCRIBING, backlog)
+        if len(self._blocks) < TOPICS_MAX and not self._has_ended:
+            self._unfed.append(backlog)
         if backlog.readers is not None:
             self._blocks.append(backlog.readers)
+
+    def _report_subscription(self, event: ChannelEvent, backlog: Backlog) -> None:
+        for each in backlog.filters:
+            report_to_job(event, f"{self._scope}.{quote(each.text)},{quote(backlog.queue or '')}")
+
+    def _report_first_messages(self) -> None:
+        unfed = []
+        for backlog in self._unfed:
+            if backlog.put_count:
+                self._report_subscription(ChannelEvent.RECEIVED, backlog)
+            elif not backlog.is_closed:
+                unfed.append(backlog)
+        self._unfed = unfed
 
     def _is_at_work(self) -> bool:
         """Return whether the program continues after its subscriptions."""
@@ -105,6 +125,7 @@ class JobReporter:
         if not self._is_reading and self._endpoint.has_state and _has_callbacks(self._endpoint):
             self._on_subscribed()
         self._report_topics()
+        self._report_first_messages()
         if self._drain is None and (self._name, ChannelEvent.DRAIN, "") in self._channel.read():
             backlogs = [backlog for each in self._endpoints for backlog in each.subscriptions.protecting_backlogs()]
             self._drain = BacklogDrain(backlogs, addressing_of(self._scheduler).holders.waits, now_s)

@@ -5,6 +5,7 @@ import pytest
 from zmqcluster.tools.launcher.protocol.audit import LossAudit
 
 LATE, KILLED = "subscribed too late", "lost a process"
+UNCONNECTED = "received nothing"
 SKIPPED = "w1 imported 7; w1 skipped"
 
 
@@ -24,6 +25,12 @@ SKIPPED = "w1 imported 7; w1 skipped"
         ("w1 subscribing rows,; read published rows; w1 failed; w1 subscribing rows,", None),  # it was restarted
         ("w1 reading 7.1; w1 finished", KILLED),
         ("w1 reading 7.1; w1 closed 7.1; w1 finished", None),
+        ("read published rows; w1 starved rows,; w2 received rows,", UNCONNECTED),
+        ("read published rows.a; w1 starved rows.%2A,q; w2 received rows.a,other", UNCONNECTED),
+        ("read published rows.a; w1 starved rows.%2A,q; w2 received rows.a,q", None),
+        ("read published rows; w1 received rows,; w1 starved rows,", None),  # it has subscribed again
+        ("read published status; write published rows; w1 starved rows,", None),
+        ("read published rows; w1 subscribing rows,; w1 starved rows,", LATE),
         ("w1 lost nonsense; stranger lost gap", None),
     ],
 )

@@ -1,9 +1,10 @@
 """The audit of a run: what its programs have lost, although they may all exit with 0. A protocol core.
 
-A program reports most losses itself. Two follow only from the reports of several programs of a job:
+A program reports most losses itself. Three follow only from the reports of several programs of a job:
 
-    late     an earlier stage has published a topic before the program subscribed to it, or while it was still starting
-    killed   the program has not failed, but one of its Buses has vanished: behind a ``|``, or in a web server's worker
+    late          an earlier stage has published a topic before the program subscribed to it, or while it was starting
+    unconnected   an earlier stage has published a topic, but neither the subscription nor its queue group got anything
+    killed        the program has not failed, but one of its Buses has vanished: behind a ``|``, or in a web worker
 """
 
 from collections import defaultdict
@@ -14,6 +15,7 @@ from zmqcluster.runtime.broadcasts.protocol.patterns import matches
 from zmqcluster.support.up_channel import ChannelEvent, LossCause
 
 LATE_ADVICE = "let the publisher wait, with wait=True or bus.subscribers"
+CONNECT_ADVICE = "a node needs --local or topologies=[zc.Local()], and all need the same cluster and cookie"
 DESCRIPTIONS: dict[str, str] = {
     LossCause.ABANDONED: "have abandoned messages",
     LossCause.GAP: "have had a gap in a subscription",
@@ -23,6 +25,7 @@ DESCRIPTIONS: dict[str, str] = {
     LossCause.CRASHED: "have ended with an exception",
     LossCause.KILLED: "have lost a process with an open subscription",
     LossCause.LATE: f"have subscribed too late ({LATE_ADVICE})",
+    LossCause.UNCONNECTED: f"have received nothing of a topic that was published to them ({CONNECT_ADVICE})",
 }
 
 
@@ -35,6 +38,8 @@ class LossAudit:
         self._topics: dict[str, int] = {}  # that were published, each with the earliest stage that has done so
         self._patterns: set[str] = set()  # that were subscribed to
         self._joined: set[str] = set()  # the keys of the subscriptions that a queue group has
+        self._starved: set[tuple[str, str]] = set()  # the programs and keys of subscriptions
+        self._fed: set[tuple[str, str]] = set()  # the receivers that have had a message
         self._importers: set[str] = set()
         self._skipped: set[str] = set()  # the programs without which the job has started
         self._ready: set[str] = set()
@@ -62,6 +67,10 @@ class LossAudit:
                 self._topics[topic] = min(self._stage_of[name], self._topics.get(topic, self._stage_of[name]))
             case ChannelEvent.SUBSCRIBING:
                 self._on_subscribing(name, key)
+            case ChannelEvent.RECEIVED:
+                self._fed.add(_receiver(name, key))
+            case ChannelEvent.STARVED:
+                self._starved.add((name, key))
 
     def on_skipped(self, name: str) -> None:
         """The job starts its next stage, although this program is not ready."""
@@ -85,6 +94,10 @@ class LossAudit:
         for name in (self._skipped & self._importers) - self._ready - self._finished:
             if any(not any(matches(each, topic) for each in self._patterns) for topic in self._topics_before(name)):
                 self._losses[LossCause.LATE].add(name)
+        for name, key in self._starved:
+            is_expected = _receiver(name, key) not in self._fed and self._was_published_before(name, key)
+            if is_expected and name not in self._failed | self._losses[LossCause.LATE] | self._losses[LossCause.GAP]:
+                self._losses[LossCause.UNCONNECTED].add(name)
         return [
             f"these programs {description}: {', '.join(sorted(names))}"
             for cause, description in DESCRIPTIONS.items()
@@ -94,11 +107,22 @@ class LossAudit:
     def _on_subscribing(self, name: str, key: str) -> None:
         pattern, queue = map(unquote, key.partition(",")[::2])
         is_exempt = key in self._joined or name in self._failed
-        if not is_exempt and any(matches(pattern, topic) for topic in self._topics_before(name)):
+        if not is_exempt and self._was_published_before(name, key):
             self._losses[LossCause.LATE].add(name)
         self._patterns.add(pattern)
         if queue:
             self._joined.add(key)
 
+    def _was_published_before(self, name: str, key: str) -> bool:
+        """Return whether an earlier stage has published to the subscription with this key."""
+        pattern = unquote(key.partition(",")[0])
+        return any(matches(pattern, topic) for topic in self._topics_before(name))
+
     def _topics_before(self, name: str) -> list[str]:
         return [topic for topic, stage in self._topics.items() if stage < self._stage_of[name]]
+
+
+def _receiver(name: str, key: str) -> tuple[str, str]:
+    """Identify the subscription of a program, or its queue group, of which one consumer may get all messages."""
+    queue = key.partition(",")[2]
+    return ("", queue) if queue else (name, key)
