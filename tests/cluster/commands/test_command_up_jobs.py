@@ -378,6 +378,31 @@ with zc.Bus("job") as bus:
 """
 
 
+GETS = f"""
+import time
+import zmqcluster as zc
+from zmqcluster.bus.lifecycle import job_reporter
+
+job_reporter.GROUP_UNREAD_S = 0.3
+with zc.Bus("job") as bus, bus.subscribe("rows") as rows:
+    batch = [rows.get() for _ in range({COUNT})]
+    {{}}
+"""
+
+
+def test_stage_that_has_read_everything_with_get_may_finish_its_work(job, tmp_path):
+    (tmp_path / "gets.py").write_text(GETS.format("time.sleep(4); print('saved')"), encoding="utf-8")
+    with job("gets: python gets.py") as system:
+        assert system.wait() == 0 and system.lines_of("gets.1") == ["saved"], system.output()
+
+
+@pytest.mark.parametrize("line", ["bus.wait()", "with bus.subscribe('more', latest=True) as more: list(more)"])
+def test_forgotten_subscription_does_not_hold_a_job_for_ever(job, tmp_path, line):
+    (tmp_path / "gets.py").write_text(GETS.format(line), encoding="utf-8")
+    with job("gets: python gets.py") as system:
+        assert system.wait() == 0, system.output()
+
+
 @pytest.mark.parametrize("indent", [0, 4, 8], ids=["after the Bus", "after the subscription", "after the loop"])
 def test_stage_that_has_ended_its_loop_may_finish_its_work(job, tmp_path, indent):
     (tmp_path / "saves.py").write_text(SAVES.format(" " * indent), encoding="utf-8")

@@ -110,6 +110,13 @@ class JobReporter:
             return False
         return any((owner := each.running_owner()) and not is_waiting_for_signal(owner) for each in self._blocks)
 
+    def _is_only_input(self, backlog: Backlog) -> bool:
+        """Return whether the program can be busy with nothing but the messages of this subscription."""
+        if any(map(_has_callbacks, self._endpoints)) or sum(each.subscriptions.count() for each in self._endpoints) > 1:
+            return False
+        owner = None if backlog.readers is None else backlog.readers.running_owner()
+        return owner is not None and not is_waiting_for_signal(owner)
+
     def _on_subscribed(self) -> None:
         if not (self._is_reading or self._has_ended):
             self._is_reading = True
@@ -130,7 +137,7 @@ class JobReporter:
             backlogs = [backlog for each in self._endpoints for backlog in each.subscriptions.protecting_backlogs()]
             self._drain = BacklogDrain(backlogs, addressing_of(self._scheduler).holders.waits, now_s)
             self._reported_s = now_s
-        if self._drain is not None and self._drain.is_over(now_s) and not self._is_at_work():
+        if self._drain is not None and self._drain.is_over(now_s, self._is_only_input) and not self._is_at_work():
             self.end(ChannelEvent.DRAINED)
             return
         if self._drain is not None and now_s >= self._reported_s + DRAINING_S:
@@ -158,11 +165,14 @@ class BacklogDrain:
         self._targets = {each: each.put_count for each in backlogs}
         self._rounds_left = min(len(backlogs), ROUNDS_MAX)
 
-    def is_over(self, now_s: float) -> bool:
+    def is_over(self, now_s: float, is_in_use: Callable[[Backlog], bool]) -> bool:
+        """An empty backlog is not forgotten if it ``is_in_use``: its reader still works on the last message."""
         for backlog, arrived_count in list(self._targets.items()):
             if _has_finished(backlog, arrived_count):
                 del self._targets[backlog]
-            elif self._idle[backlog].review(now_s) >= GROUP_UNREAD_S and not _is_past_its_loop(backlog):
+            elif self._idle[backlog].review(now_s) >= GROUP_UNREAD_S:
+                if len(backlog) == 0 and (_is_past_its_loop(backlog) or is_in_use(backlog)):
+                    continue
                 del self._targets[backlog], self._idle[backlog]
                 log.warning(UNREAD, backlog.topic, GROUP_UNREAD_S)
         if not self._targets and self._rounds_left > 0:  # the next review sees what the readers have just published
@@ -175,7 +185,7 @@ class BacklogDrain:
 
 def _is_past_its_loop(backlog: Backlog) -> bool:
     """Its reader has left the loop at the last message, and works on inside the block."""
-    return backlog.readers is not None and backlog.readers.has_had_loop and len(backlog) == 0
+    return backlog.readers is not None and backlog.readers.has_had_loop
 
 
 def _has_finished(backlog: Backlog, arrived_count: int) -> bool:

@@ -56,6 +56,9 @@ class OpenSubscriptions:
         """Return the backlogs whose readers want every message, unlike a tool or a viewer with ``latest``."""
         return [each for each in self._receivers if each.protects]
 
+    def count(self) -> int:
+        return len(self._receivers)
+
     def has_any(self) -> bool:
         """In any thread."""
         return bool(self._receivers)
