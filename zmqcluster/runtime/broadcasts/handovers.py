@@ -9,26 +9,30 @@ each key. A next instance that finds no positions, because the old node is lost,
 
 A key contains the names of the server's class and of its handler, which a deploy may change. Keys that differ only in
 those are *alike*. An instance whose key is new continues one that is alike. It also holds all that are alike, so that a
-rollback finds the present positions under the old names.
+rollback finds the present positions under the old names. If a deploy changes the topics or the queue of a handler, the
+positions do not apply, and the next instance reports a gap.
 
 The next instance may begin on a node that has started after the end of the last one. So a node also tells each new peer
 of the subscriptions that nobody holds. Such a *relayed* notice may be outdated, and never replaces one from a holder.
 """
 
 import re
+from ast import literal_eval
 from collections.abc import Callable
+from functools import lru_cache
 from typing import NamedTuple
 
 from zmqcluster.core import Scheduler
 from zmqcluster.runtime.broadcasts.link import Link
-from zmqcluster.runtime.broadcasts.protocol.notices import DROPPED, ENDED, HELD, RELAYED, WANTED, ServerHandover
+from zmqcluster.runtime.broadcasts.protocol.interest import may_overlap
+from zmqcluster.runtime.broadcasts.protocol.notices import DROPPED, ENDED, HELD, RELAYED, WANTED, Filter, ServerHandover
 from zmqcluster.runtime.fairness import wait_until
 
 KEYS_MAX = 100_000
 ANSWER_S_MAX = 2.0
 
 # A key is the ``repr`` of ``(((class, *place), scope, handler, filters, queue), index)``.
-KEY_PARTS = re.compile(r"\(\(\(('[^']*')(.*)\), ('[^']*'), '[^']*', (\(\(.*)")
+KEY_PARTS = re.compile(r"\(\(\(('[^']*')(.*)\), ('[^']*'), ('[^']*'), (\(\(.*)")
 
 
 class ReadProgress(NamedTuple):
@@ -58,6 +62,14 @@ class LastInstance(NamedTuple):
         return UNKNOWN if self.progress is None else self.progress
 
 
+class KeyParts(NamedTuple):
+    """``server`` is the same under another name of the class. ``rest`` has the filters, the queue and the index."""
+
+    server: str
+    handler: str
+    rest: str
+
+
 class HeldKeys(NamedTuple):
     keys: list[str]  # of one subscription. A later one takes its own key from it
     on_successor: Callable[[], None]
@@ -71,7 +83,7 @@ class Handovers:
         self._links = links
         self._held: dict[str, HeldKeys] = {}  # by this node
         self._last: dict[str, LastInstance] = {}
-        self._keys: dict[str, dict[str, None]] = {}  # those of ``_last``, by their text without names
+        self._keys: dict[str, dict[str, KeyParts]] = {}  # those of ``_last``, by their server
 
     def hold(self, key: str, on_successor: Callable[[], None]) -> None:
         """A server that may move has subscribed. Call ``on_successor`` when an instance begins on another node."""
@@ -99,8 +111,20 @@ class Handovers:
         return next(reversed(self._alike(key)), None) if may_move else None
 
     def _alike(self, key: str) -> list[str]:
-        keys = self._keys.get(_without_names(key), ())
-        return [each for each in keys if each != key and self._last[each].may_move]
+        own = _parts_of(key)
+        keys = self._keys.get(own.server, {}).items()
+        return [each for each, parts in keys if parts.rest == own.rest and each != key and self._last[each].may_move]
+
+    def has_changed(self, key: str) -> bool:
+        """Return whether the handler of a new key has had some of its topics in an earlier instance."""
+        own = _parts_of(key)
+        return any(
+            may_overlap(earlier, wanted)
+            for each, parts in self._keys.get(own.server, {}).items()
+            if parts.handler == own.handler and self._last[each].may_move
+            for earlier in _filters_in(parts.rest)
+            for wanted in _filters_in(own.rest)
+        )
 
     async def progress_of(self, key: str, *, waits: bool) -> ReadProgress | None:
         """Return None unless there was an earlier instance. If it ``waits``, that must end its subscription first."""
@@ -122,7 +146,7 @@ class Handovers:
     def forget(self, key: str) -> None:
         """An instance on this node has continued, or the last notice of a key is outdated."""
         if self._last.pop(key, None) is not None:
-            text = _without_names(key)
+            text = _parts_of(key).server
             del self._keys[text][key]
             if not self._keys[text]:
                 del self._keys[text]
@@ -167,7 +191,8 @@ class Handovers:
     def _remember(self, key: str, node: str | None, progress: ReadProgress | None, *, may_move: bool = True) -> None:
         self.forget(key)
         self._last[key] = LastInstance(node, progress, may_move)
-        self._keys.setdefault(_without_names(key), {})[key] = None
+        parts = _parts_of(key)
+        self._keys.setdefault(parts.server, {})[key] = parts
         if len(self._last) > KEYS_MAX:
             self.forget(next(iter(self._last)))
 
@@ -182,13 +207,22 @@ class Handovers:
             link.notify(notice)
 
 
-def _without_names(key: str) -> str:
+def _parts_of(key: str) -> KeyParts:
     """A shard has no name in the place of its workers, so only their classes tell two kinds of workers apart."""
     parts = KEY_PARTS.fullmatch(key)
     if parts is None:
-        return key
-    server_class, place, scope, rest = parts.groups()
-    return (server_class if place.endswith("''") else "") + place + scope + rest
+        return KeyParts(key, "", "")
+    server_class, place, scope, handler, rest = parts.groups()
+    return KeyParts((server_class if place.endswith("''") else "") + place + scope, handler, rest)
+
+
+@lru_cache(maxsize=4096)  # each new key of a handler is compared with all its earlier ones
+def _filters_in(rest: str) -> list[Filter]:
+    try:
+        (filters, _queue), _index = literal_eval(f"(({rest}")
+    except ValueError, SyntaxError:  # the key has a value whose ``repr`` is no literal
+        return []
+    return [Filter(*each) for each in filters]
 
 
 def _merged(one: ReadProgress, other: ReadProgress | None) -> ReadProgress:

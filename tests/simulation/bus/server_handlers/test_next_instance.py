@@ -18,7 +18,7 @@ class Listener(zc.GenServer):
         self.label = label
         self.world.servers.append(zc.self())
         await asyncio.sleep(self.world.init_s if init_s is None else init_s)
-        self.handler = await bus.on("t", self.take, on_lagged=self.on_gap)
+        self.handler = await bus.on(self.world.topics, self.take, queue=self.world.queue, on_lagged=self.on_gap)
 
     @zc.cast
     def take(self, message):
@@ -63,6 +63,7 @@ class World:
         self.cluster = cluster
         self.servers, self.seen = [], {}
         self.init_s = 0.3
+        self.topics, self.queue = "t", None
         cluster.start("p")
         cluster.run_on("p", lambda: bus.publish("other", None))
 
@@ -297,6 +298,31 @@ def test_deploy_that_adds_a_handler_of_the_same_topic_takes_nothing_from_the_oth
     world.publish(2)
     world.publish(3)
     assert world.seen[""] == [1, 2, 3]
+
+
+@pytest.mark.parametrize(
+    ("topics", "queue", "expected"),
+    [
+        (["t", "u"], None, [1, "gap", 3]),
+        ("*", None, [1, "gap", 3]),
+        ("t", "workers", [1, "gap", 3]),
+        ("u", None, [1]),
+    ],
+    ids=["further topic", "pattern", "queue", "other topic"],
+)
+def test_deploy_that_changes_a_subscription_reports_what_it_may_have_missed(world, topics, queue, expected):
+    world.host("a")
+    world.publish(1)
+    world.topics, world.queue, world.init_s = topics, queue, 2
+    world.host("b")
+    world.cluster.stop("a")
+    world.publish(2, then_s=3)
+    world.publish(3)
+    assert world.seen[""] == expected
+    world.host("c")
+    world.cluster.stop("b")
+    world.pass_s(5)
+    assert world.seen[""] == expected
 
 
 def test_only_consumers_on_two_stopping_nodes_do_not_wait_for_each_other(world):

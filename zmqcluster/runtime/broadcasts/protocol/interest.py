@@ -285,7 +285,7 @@ class OwnInterest:
                 continue
             wanted = Filter(*plain)
             # The broadcasts now resume for later registrations too, so their gap is here, not only at their answer.
-            for each in (wanted, *(other for other in later if _may_overlap(wanted, other))):
+            for each in (wanted, *(other for other in later if may_overlap(wanted, other))):
                 if each in scope.filters and scope.filters[each].time_s <= skipped_s:
                     missed.append(Missed(name, each))
         told.confirmed = max(told.confirmed, sent.number)
@@ -355,7 +355,7 @@ def _later_filters(told: ToldInterest) -> list[Filter]:
     return list(islice(chain(added, told.changed), UNCONFIRMED_MAX))
 
 
-def _may_overlap(one: Filter, other: Filter) -> bool:
+def may_overlap(one: Filter, other: Filter) -> bool:
     if one.is_pattern and other.is_pattern:
         pairs = zip(one.text.split("."), other.text.split("."), strict=False)
         return all(token == other_token or {token, other_token} & {ONE, REST} for token, other_token in pairs)
