@@ -24,6 +24,8 @@ class ChannelEvent(StrEnum):
     ACTIVE = "active"  # it publishes, or waits for other programs
     READY = "ready"  # it has a subscription, handler, service or consumer, or its supervision tree has started
     READING = "reading"  # the Bus of this key can hold unread messages
+    LEFT = "left"  # that Bus closes before its drain is over. The key also has a comma and its last time of reading
+    LAST_PUBLISHED = "last_published"  # the key of ``PUBLISHED``, a comma and a time of the host's monotonic clock
     DRAIN = "drain"  # from the launcher: the entries above the program have ended
     DRAINING = "draining"  # the program is still finishing the messages that it held then
     DRAINED = "drained"  # the Bus of this key has finished those messages, and waits for further ones
@@ -39,6 +41,7 @@ class LossCause(StrEnum):
     CRASHED = "crashed"
     KILLED = "killed"
     LATE = "late"
+    EARLY = "early"
     UNCONNECTED = "unconnected"
 
 

@@ -313,6 +313,50 @@ def test_status_says_whether_every_message_was_handled(job, tmp_path, case):
         assert problem is None or any(problem in each and "stage.1" in each for each in system.lines_of("up"))
 
 
+OUTLASTS = """
+import time
+import zmqcluster as zc
+
+with zc.Bus("job") as bus:
+    while bus.subscribers("rows"):
+        bus.publish("rows", 1)
+        time.sleep(0.01)
+    for _ in range(100):
+        bus.publish("rows", 2)
+        time.sleep(0.01)
+"""
+LEAVES = """
+import os, signal, time
+import zmqcluster as zc
+
+def work_until_the_reader_ends():
+    while not os.path.exists("over"):
+        time.sleep(0.05)
+
+with zc.Bus("job") as bus:
+    {}
+"""
+STOPS = "bus.on('rows', lambda row, first=iter([1]): next(first, 0) and os.kill(os.getpid(), signal.SIGTERM){})"
+EARLY_ENDS = {
+    "SIGTERM": (STOPS.format("") + "\n    bus.wait()", True),
+    "SIGTERM in a queue group": (STOPS.format(", queue='q'") + "\n    bus.wait()", True),
+    "end of the block": ("with bus.subscribe('rows') as rows: rows.get()", True),
+    "work after it": ("with bus.subscribe('rows') as rows: rows.get()\n    work_until_the_reader_ends()", True),
+    "sample": ("with bus.subscribe('rows', latest=True) as rows: rows.get()", False),
+}
+
+
+@pytest.mark.parametrize("case", EARLY_ENDS)
+def test_stage_that_ends_before_its_input_fails_the_job(job, tmp_path, case):
+    """The stage exits with 0, and what is published afterwards reaches nobody."""
+    line, is_loss = EARLY_ENDS[case]
+    (tmp_path / "outlasts.py").write_text(OUTLASTS, encoding="utf-8")
+    (tmp_path / "stage.py").write_text(LEAVES.format(line), encoding="utf-8")
+    with job("first: python outlasts.py && touch over\nstage: python stage.py", until="first") as system:
+        assert system.wait() == is_loss, system.output()
+        assert ("was still publishing to them" in system.output()) == is_loss, system.output()
+
+
 CRASHING_SERVER = f"""
 import zmqcluster as zc
 

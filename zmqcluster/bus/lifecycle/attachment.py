@@ -495,6 +495,8 @@ class BusAttachment:
         if not self.is_open:
             return []
         began_s = asyncio.get_running_loop().time()
+        if self._job_reporter is not None:
+            self._job_reporter.on_closing()
         self.outbox.flush()
         if self._has_had_ctrl_c:
             self.ctrl_c_s = began_s

@@ -55,11 +55,18 @@ class JobReporter:
         self._name = name_under_up() or ""
         self._key = f"{os.getpid()}.{id(self)}"
         self._is_reading = False
+        self._read_until_s: float | None = None  # when its last subscription was found to have ended
         self._has_ended = False
         self._drain: BacklogDrain | None = None
         self._reported_s = 0.0
         endpoint.subscriptions.call_at_subscription(self._on_subscribing, self._on_subscribed)
         self._review()
+
+    def on_closing(self) -> None:
+        """The Bus begins to close. Its handlers still finish their messages, but it takes no further ones."""
+        if self._is_reading and not self._has_ended:
+            left_s = self._read_until_s or self._endpoint.topics.published.now_s()
+            self._channel.write(self._name, ChannelEvent.LEFT, f"{self._key},{left_s}")
 
     def end(self, event: ChannelEvent = ChannelEvent.CLOSED) -> None:
         """In any thread: the launcher need not wait for this Bus any longer."""
@@ -78,12 +85,17 @@ class JobReporter:
         if is_last or self._topics_count < min(len(published), TOPICS_MAX):
             self._topics_count = len(published)
             for tally in published.busiest(TOPICS_MAX):
-                if is_last or not self._endpoint.retains(tally.name):
-                    report_to_job(ChannelEvent.PUBLISHED, f"{self._scope}.{quote(tally.name)}")
+                key = f"{self._scope}.{quote(tally.name)}"
+                is_retained = self._endpoint.retains(tally.name)
+                if is_last or not is_retained:
+                    report_to_job(ChannelEvent.PUBLISHED, key)
+                if is_last and not is_retained:
+                    self._channel.write(self._name, ChannelEvent.LAST_PUBLISHED, f"{key},{tally.last_s}")
 
     def _on_subscribing(self, backlog: Backlog) -> None:
         """Report it before a publisher can learn of it, so that a publisher that has waited does not seem early."""
         backlog.gaps.fail_job_at_loss()
+        self._read_until_s = None
         if len(self._blocks) < TOPICS_MAX and not backlog.past_s:
             self._report_subscription(ChannelEvent.SUBSCRIBING, backlog)
         if len(self._blocks) < TOPICS_MAX and not self._has_ended:
@@ -133,6 +145,8 @@ class JobReporter:
             self._on_subscribed()
         self._report_topics()
         self._report_first_messages()
+        if self._read_until_s is None and not self._endpoint.subscriptions.has_any():
+            self._read_until_s = self._endpoint.topics.published.now_s()
         if self._drain is None and (self._name, ChannelEvent.DRAIN, "") in self._channel.read():
             backlogs = [backlog for each in self._endpoints for backlog in each.subscriptions.protecting_backlogs()]
             self._drain = BacklogDrain(backlogs, addressing_of(self._scheduler).holders.waits, now_s)

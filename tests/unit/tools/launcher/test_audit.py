@@ -6,6 +6,8 @@ from zmqcluster.tools.launcher.protocol.audit import LossAudit
 
 LATE, KILLED = "subscribed too late", "lost a process"
 UNCONNECTED = "received nothing"
+EARLY = "still publishing to them"
+LEFT = "w1 subscribing rows,{0}; w1 reading 7.1; w1 left 7.1,5.0; w1 closed 7.1"
 SKIPPED = "w1 imported 7; w1 skipped"
 
 
@@ -31,11 +33,19 @@ SKIPPED = "w1 imported 7; w1 skipped"
         ("read published rows; w1 received rows,; w1 starved rows,", None),  # it has subscribed again
         ("read published status; write published rows; w1 starved rows,", None),
         ("read published rows; w1 subscribing rows,; w1 starved rows,", LATE),
+        ("read published rows; w1 failed; w1 starved rows,", None),
+        (f"{LEFT.format('')}; read last_published rows,5.1", EARLY),
+        (f"{LEFT.format('q')}; w2 subscribing rows,other; w2 reading 8.1; read last_published rows,5.1", EARLY),
+        (f"{LEFT.format('')}; read last_published rows,4.9; read last_published status,5.1", None),
+        (f"{LEFT.format('')}; w2 last_published rows,5.1; write last_published rows,5.1", None),
+        (f"{LEFT.format('')}; w1 reading 7.2; read last_published rows,5.1", None),  # another Bus has stayed
+        (f"{LEFT.format('q')}; w2 subscribing rows,q; w2 reading 8.1; read last_published rows,5.1", None),
+        (f"{LEFT.format('').replace('w1', 'write')}; read last_published rows,5.1", None),  # it ends the job
         ("w1 lost nonsense; stranger lost gap", None),
     ],
 )
 def test_history_of_reports(history, problem):
-    audit = LossAudit([["read"], ["w1", "w2"], ["write"]])
+    audit = LossAudit([["read"], ["w1", "w2"], ["write"]], until={"write"})
     for name, event, *key in map(str.split, history.split(";")):
         if event in ("skipped", "finished", "failed"):
             getattr(audit, f"on_{event}")(name)

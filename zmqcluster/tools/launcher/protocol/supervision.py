@@ -137,7 +137,7 @@ class Supervision:
         self._unfinished = set(policy.until)
         self._unstarted: list[list[_Supervised]] = []  # the stages of a job
         self._may_drain = bool(policy.until)
-        self.audit = LossAudit(stages)
+        self.audit = LossAudit(stages, policy.until)
         self.failed: dict[str, None] = {}  # the programs that have failed or been killed since the last reload
         self.final_codes: list[int] = []  # of the failures that no restart has followed
 
