@@ -3,7 +3,7 @@
 The assertions at the end say how they depend on each other.
 """
 
-VERSION = "0.11.0.dev0"  # the only place: pyproject.toml reads it
+VERSION = "0.11.0"  # the only place: pyproject.toml reads it
 
 # --- names and addresses
 DEFAULT_PORT = 7100  # for names without a port; below the ephemeral range, where a DEALER could connect to itself
