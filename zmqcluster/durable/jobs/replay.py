@@ -380,8 +380,7 @@ class DeliveryOrder:
             row = history.new_row(status, step, value, (), further, changes)
         else:
             after, lag_ms = self._asked_before_end(step)
-            # Where a task is when it is cancelled, and so what it cleans up, may differ between attempts.
-            is_gathered = has_function and is_gathered_by(self._open.process, step.task) and not step.task.cancelling()
+            is_gathered = has_function and self._is_gathered(step)
             others = ("ended", after, lag_ms, step.seen)
             row = history.new_row(status, step, value, others, further, changes, is_gathered)
         step.end(status, history.number)
@@ -391,6 +390,16 @@ class DeliveryOrder:
         if has_function:
             return history.save_result(step.name, row)
         return history.save({step.name: row})
+
+    def _is_gathered(self, step: OpenStep) -> bool:
+        """Return whether a resumed job must ask for this step, which ends now, to get past its ``gather``.
+
+        An earlier end that the job has not reacted to yet may end the ``gather``, and a replay does not wait for a step
+        that was asked for after that end. Where a task is when it is cancelled may also differ between attempts.
+        """
+        if self.turns.first() is not None or self.is_reacting:
+            return False
+        return is_gathered_by(self._open.process, step.task) and not step.task.cancelling()
 
     def _asked_before_end(self, step: OpenStep) -> tuple[str, int]:
         """Return the last step that the job has asked for, and how long it may take to ask for both that and ``step``.

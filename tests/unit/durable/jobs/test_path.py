@@ -283,6 +283,26 @@ async def test_a_step_that_outlives_its_gather_may_be_passed_over(script):
     assert script.ran == ["down", "late", "end"]
 
 
+@pytest.mark.parametrize("iterations", range(0, 60, 3))
+async def test_a_step_that_begins_while_a_failure_ends_its_gather_may_be_passed_over(script, iterations):
+    """The failure is saved first, and the job gets it some iterations of the event loop later."""
+
+    async def late():
+        await asyncio.sleep(5)
+        for _ in range(iterations):
+            await asyncio.sleep(0)
+        await script.step("late")
+
+    async def body():
+        with suppress(ConnectionError):
+            await asyncio.gather(script.step("down", 5), late())
+        await script.step("undo", 10)
+
+    await script.start(body, 8)
+    await script.restart()
+    await script.result()
+
+
 async def test_a_step_beside_the_block_of_a_group_may_come_later(script):
     async def body():
         async with asyncio.TaskGroup() as group:
