@@ -141,7 +141,7 @@ class KeptHandler(MessageHandler):
         self._count_failures()
         earlier_key = self._handovers.earlier_key(self._key, may_move=self.may_move)
         earlier = await self._handovers.progress_of(earlier_key or self._key, waits=self._plan.queue is None)
-        has_changed = earlier_key is None and self.may_move and self._handovers.has_changed(self._key)
+        changed_keys = self._handovers.changed_keys(self._key) if earlier_key is None and self.may_move else []
         prelude = None if earlier_key is None or self._plan.queue is None else NO_PRELUDE
         if earlier is not None and earlier.positions is not None and self._plan.queue is None:
             self._earlier = earlier
@@ -156,8 +156,9 @@ class KeptHandler(MessageHandler):
             absent = [each for each in earlier.positions or () if not self._subscriptions.is_connected(each)]
             if earlier.has_gap or absent:
                 self._report_gap(Gap(0, "lost", absent[0] if len(absent) == 1 and not earlier.has_gap else None))
-        elif has_changed:
+        elif changed_keys:
             self._report_gap(Gap(0, "lost", None))
+            self._handovers.drop(changed_keys)
         self._has_begun = True
         self._on_stopped.append(self._on_released)
         self._handovers.forget(self._key)

@@ -10,7 +10,7 @@ each key. A next instance that finds no positions, because the old node is lost,
 A key contains the names of the server's class and of its handler, which a deploy may change. Keys that differ only in
 those are *alike*. An instance whose key is new continues one that is alike. It also holds all that are alike, so that a
 rollback finds the present positions under the old names. If a deploy changes the topics or the queue of a handler, the
-positions do not apply, and the next instance reports a gap.
+positions do not apply. The next instance then reports a gap and drops the old key, so a rollback reports a gap too.
 
 The next instance may begin on a node that has started after the end of the last one. So a node also tells each new peer
 of the subscriptions that nobody holds. Such a *relayed* notice may be outdated, and never replaces one from a holder.
@@ -115,16 +115,23 @@ class Handovers:
         keys = self._keys.get(own.server, {}).items()
         return [each for each, parts in keys if parts.rest == own.rest and each != key and self._last[each].may_move]
 
-    def has_changed(self, key: str) -> bool:
-        """Return whether the handler of a new key has had some of its topics in an earlier instance."""
+    def changed_keys(self, key: str) -> list[str]:
+        """Return the keys with which the handler of a new key has had some of its topics in earlier instances."""
         own = _parts_of(key)
-        return any(
-            may_overlap(earlier, wanted)
+        return [
+            each
             for each, parts in self._keys.get(own.server, {}).items()
-            if parts.handler == own.handler and self._last[each].may_move
-            for earlier in _filters_in(parts.rest)
-            for wanted in _filters_in(own.rest)
-        )
+            if parts.handler == own.handler and self._last[each].may_move and _share_topics(parts, own)
+        ]
+
+    def drop(self, keys: list[str]) -> None:
+        """A new key has replaced these. Only this node still knows them, for a further subscription of that handler."""
+        for key in keys:
+            last = self._last.get(key)
+            if last is not None and key not in self._held and self._holder_of(last) is None:
+                self._last[key] = last._replace(may_move=False)
+                self._tell_all(ServerHandover(key, HELD))  # a peer accepts an end only from the holder
+                self._tell_all(ServerHandover(key, DROPPED))
 
     async def progress_of(self, key: str, *, waits: bool) -> ReadProgress | None:
         """Return None unless there was an earlier instance. If it ``waits``, that must end its subscription first."""
@@ -214,6 +221,10 @@ def _parts_of(key: str) -> KeyParts:
         return KeyParts(key, "", "")
     server_class, place, scope, handler, rest = parts.groups()
     return KeyParts((server_class if place.endswith("''") else "") + place + scope, handler, rest)
+
+
+def _share_topics(one: KeyParts, other: KeyParts) -> bool:
+    return any(may_overlap(earlier, wanted) for earlier in _filters_in(one.rest) for wanted in _filters_in(other.rest))
 
 
 @lru_cache(maxsize=4096)  # each new key of a handler is compared with all its earlier ones

@@ -325,6 +325,56 @@ def test_deploy_that_changes_a_subscription_reports_what_it_may_have_missed(worl
     assert world.seen[""] == expected
 
 
+def deploy(world, old_node, new_node, server=Listener):
+    world.host(new_node, server=server)
+    world.cluster.stop(old_node)
+    world.pass_s(5)
+
+
+def test_rollback_of_changed_topics_repeats_no_message(world):
+    world.host("a")
+    world.publish(1)
+    world.topics = ["t", "u"]
+    deploy(world, "a", "b")
+    world.publish(2)
+    world.topics = "t"
+    deploy(world, "b", "c")
+    world.publish(3)
+    assert world.seen[""] == [1, "gap", 2, "gap", 3]
+
+
+@pytest.mark.parametrize(("first_queue", "gaps_count"), [("workers", 0), (None, 1)])
+def test_move_within_a_queue_group_that_has_another_consumer_is_no_gap(world, first_queue, gaps_count):
+    others = []
+    world.cluster.run_on("p", lambda: bus.on("t", lambda message: others.append(message.value), queue="workers"))
+    world.queue = first_queue
+    world.host("a")
+    world.queue = "workers"
+    for number, (old_node, new_node) in enumerate(["ab", "bc"]):
+        world.host(new_node)
+        world.cluster.stop(old_node)
+        world.publish(number)
+    assert sorted(others + world.seen.get("", []), key=str) == [0, 1] + ["gap"] * gaps_count
+
+
+def test_deploy_that_adds_a_subscription_before_the_old_one_continues_the_old_one(world):
+    class Further(Listener):
+        async def init(self):
+            self.label = ""
+            if world.init_s == 2:
+                await asyncio.sleep(2)
+                await bus.on("*", self.take)
+            await bus.on("t", self.take, on_lagged=self.on_gap)
+
+    world.host("a", server=Further)
+    world.publish(1)
+    world.init_s = 2
+    world.host("b", server=Further)
+    world.cluster.stop("a")
+    world.publish(2, then_s=5)
+    assert world.seen[""] == [1, 2]
+
+
 def test_only_consumers_on_two_stopping_nodes_do_not_wait_for_each_other(world):
     class Consumer(Listener):
         async def init(self, queue):
