@@ -86,10 +86,9 @@ class JobReporter:
             self._topics_count = len(published)
             for tally in published.busiest(TOPICS_MAX):
                 key = f"{self._scope}.{quote(tally.name)}"
-                is_retained = self._endpoint.retains(tally.name)
-                if is_last or not is_retained:
+                if is_last or not self._endpoint.retains(tally.name):
                     report_to_job(ChannelEvent.PUBLISHED, key)
-                if is_last and not is_retained:
+                if is_last:
                     self._channel.write(self._name, ChannelEvent.LAST_PUBLISHED, f"{key},{tally.last_s}")
 
     def _on_subscribing(self, backlog: Backlog) -> None:
