@@ -194,11 +194,9 @@ class ClusterHistory:
         """Add the traffic of the last poll. A silent node that the others have lost counts as gone."""
         running = {name for name, node in self._nodes.items() if node.state != "down"}
         silent = {name: why for name, why in snapshot.silent.items() if name in running}
-        # A node that has a row is reported by its state.
-        unreached = {name: why for name, why in snapshot.unreached.items() if name not in self._nodes}
         for name in snapshot.reports.keys() & self._nodes.keys():
             self._nodes[name].has_bus |= bool(snapshot.reports[name].scopes)
-        self.bus.add(self._clock_ms, replace(snapshot, silent=silent, unreached=unreached), running)
+        self.bus.add(self._clock_ms, replace(snapshot, silent=silent), running)
 
     def add_stores(self, answers: Mapping[str, Mapping[str, Any]]) -> None:
         """Add what the nodes have said of their stores in the last poll: see tools/monitoring/workers/answers.py."""

@@ -45,7 +45,6 @@ from zmqcluster.tools.monitoring.traffic.collect import (
     TIMEOUT_S,
     add_queues,
     add_server_faults,
-    add_unreached,
     explain_silence,
     measure,
     store_at,
@@ -174,7 +173,7 @@ class ClusterWatch:
         )
         if is_traffic_due:
             add_server_faults(traffic, stores)
-            await asyncio.gather(add_queues(traffic, stores, ANSWER_S_MAX), add_unreached(traffic, ANSWER_S_MAX))
+            await add_queues(traffic, stores, ANSWER_S_MAX)
             await self.unattended_stores.add_to(traffic, ANSWER_S_MAX)
             self._add_blocked_loops(traffic)
             self._history.add_traffic(traffic)

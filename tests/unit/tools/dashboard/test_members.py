@@ -48,27 +48,6 @@ def test_clients_are_no_nodes_and_the_loss_of_one_is_no_problem(cluster):
     assert said(view_of(cluster)) == ["All is well: 3 nodes see each other, 0 workers run. One client is connected."]
 
 
-def test_listed_node_that_the_dashboard_has_never_seen_is_reported():
-    async def main():
-        await inspect.serve()
-        await zc.forever()
-
-    with Simulation(seed=1, nodes=["a", "b", "c"]) as cluster:
-        for name in "ab":
-            cluster.start(name, main)
-        cluster.run_ms(10_000)
-        [sentence] = said(view_of(cluster))
-        assert f"{cluster.full_name('c')} is listed in a topology, but cannot be reached" in sentence
-
-
-def test_listed_node_that_went_down_is_reported_once(cluster):
-    view_of(cluster)
-    cluster.crash("c")
-    cluster.run_ms(10_000)
-    [sentence] = said(view_of(cluster))
-    assert sentence.startswith("c went down")
-
-
 def test_a_worker_that_is_given_up_is_named_once(cluster):
     for _ in range(12):
         cluster.run_on("a", rooms["r"].fail)
