@@ -145,9 +145,9 @@ class OpenSubscriptions:
             self._remove(backlog, receiver)
 
     def has_member_elsewhere(self, backlog: Backlog) -> bool:
-        """Return whether another node has a member of its queue group with the same topic, also after its own end."""
-        members = [] if backlog.queue is None else self._topics.addressing.table.members_of(self._scope, backlog.queue)
-        return any(each.node != current_scheduler().node and each.notice.topic == backlog.topic for each in members)
+        """Return whether the subscription is in a queue group that also has a member on another node."""
+        receiver = self._receivers.get(backlog)
+        return isinstance(receiver, QueueReceiver) and receiver.has_member_elsewhere()
 
     async def refuse_other_nodes(self, backlog: Backlog) -> bool:
         """Let a subscription get only the messages of this node. Return False if the caller should end it now."""

@@ -150,6 +150,11 @@ class QueueReceiver(Receiver):
 
     # --- leaving
 
+    def has_member_elsewhere(self) -> bool:
+        """Return whether another node has a member of its queue with the same topic or pattern."""
+        members = self._addressing.table.members_of(self._topics.scope, self.queue)
+        return any(each.node != self._scheduler.node and each.notice.topic == self._notice.topic for each in members)
+
     async def refuse_other_nodes(self) -> None:
         """Stay a member only for this node. Return when the messages that were on their way have arrived."""
         self._addressing.tell_all(replace(self._notice, state=LEAVING))

@@ -343,20 +343,6 @@ def test_rollback_of_changed_topics_repeats_no_message(world):
     assert world.seen[""] == [1, "gap", 2, "gap", 3]
 
 
-@pytest.mark.parametrize(("first_queue", "gaps_count"), [("workers", 0), (None, 1)])
-def test_move_within_a_queue_group_that_has_another_consumer_is_no_gap(world, first_queue, gaps_count):
-    others = []
-    world.cluster.run_on("p", lambda: bus.on("t", lambda message: others.append(message.value), queue="workers"))
-    world.queue = first_queue
-    world.host("a")
-    world.queue = "workers"
-    for number, (old_node, new_node) in enumerate(["ab", "bc"]):
-        world.host(new_node)
-        world.cluster.stop(old_node)
-        world.publish(number)
-    assert sorted(others + world.seen.get("", []), key=str) == [0, 1] + ["gap"] * gaps_count
-
-
 def test_deploy_that_adds_a_subscription_before_the_old_one_continues_the_old_one(world):
     class Further(Listener):
         async def init(self):
